@@ -167,7 +167,7 @@ def sql_command(
         elif output.json or form in ("csv", "json"):
             _print_text(dataset.collect(**options), file_format or "jsonl")
         else:
-            _print_table(dataset.collect(**options), output)
+            _print_table(dataset._for_display().collect(**options), output)  # noqa: SLF001
 
 
 def _check_output(

@@ -26,6 +26,7 @@ from peerdisco.dataset.execution.head import compute_head
 from peerdisco.dataset.execution.naming import choose_name
 from peerdisco.dataset.execution.running import Run
 from peerdisco.dataset.execution.streams import KeptRows, reuse_or_collect
+from peerdisco.dataset.plan.doubts import allow_looking
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.order import check_sort_lasts
 from peerdisco.dataset.plan.python_steps import (
@@ -192,12 +193,15 @@ class DatasetActions:
         Returns:
             A list of dictionaries, or of plain values if the only column is `value`.
         """
-        return list(self.head(count, **options)) if check_integer("count", count, 0) else []
+        if not check_integer("count", count, 0):
+            return []
+        return list(self._head(self._node, count, Run(self._peer, options)))
 
     def head(self, count: int = 5, **options: Any) -> Rows:
         """Like `take`, but return the rows as `collect` does, which a notebook shows as a table.
 
-        This is an action. To continue a query with the first rows, use `limit`.
+        This is an action, and a preview: like `show`, it includes undecided columns as they are. To
+        continue a query with the first rows, use `limit`.
 
         Args:
             count: The maximum number of rows to return.
@@ -206,13 +210,13 @@ class DatasetActions:
         Returns:
             A `Rows` object with at most `count` rows.
         """
-        return self._head(count, Run(self._peer, options))
+        return self._head(allow_looking(self._node), count, Run(self._peer, options))
 
-    def _head(self, count: int, run: Run) -> Rows:
+    def _head(self, rows: Node, count: int, run: Run) -> Rows:
         count = check_integer("count", count, 0)
         check_sort_lasts(self._node, "take", Window)
         warn_if_random_step_repeats(self._table)
-        root = add_step(Limit(max(count, 1)), self._node)  # One row is needed to infer the columns.
+        root = add_step(Limit(max(count, 1)), rows)  # One row is needed to infer the columns.
         if not root.is_typed:
             root = add_schema_step(root, self._table.schema)
         return compute_head(run, root, count)
@@ -235,7 +239,8 @@ class DatasetActions:
         count = check_integer("count", count, 0)
         # Another row would tell whether there are more, but might cost a paid call.
         is_free = not any(node.limits for node in walk(self._node))
-        rows = self._head(count + is_free, Run(self._peer, options, is_shown=True))
+        run = Run(self._peer, options, is_shown=True)
+        rows = self._head(allow_looking(self._node), count + is_free, run)
         print(rows._preview(count, may_continue=not is_free))
 
     def to_pandas(self, **options: Any) -> pd.DataFrame:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from functools import partial
 from typing import TYPE_CHECKING, Any, Literal
 
 from peerdisco.client.jobs.inputs import Input
@@ -17,7 +16,7 @@ from peerdisco.dataset.databases.address import Secret
 from peerdisco.dataset.databases.reading import database_source
 from peerdisco.dataset.dataset import ITEM_TASKS, Dataset, dataset_from_source
 from peerdisco.dataset.new_files import select_new_files
-from peerdisco.dataset.sources.declared import Columns, types_of
+from peerdisco.dataset.sources.declared import Columns
 from peerdisco.dataset.sources.filenames import with_filename
 from peerdisco.dataset.sources.items import items_source
 from peerdisco.dataset.sources.options import collect_options, with_read_hints
@@ -47,6 +46,7 @@ def read(
     quoting: bool | None = None,
     thousands: str | None = None,
     null_values: str | Sequence[str] | None = None,
+    null_padding: bool | None = None,
     sheet: str | int | None = None,
     filename: bool | str = False,
     decompress: bool | None = None,
@@ -82,11 +82,12 @@ def read(
         delimiter: The CSV field separator. By default, it is detected.
         skip: The number of lines above a CSV or Excel header. By default, it is detected.
         footer: The number of rows to skip at the end of each CSV file or sheet. By default, a file
-            that seems to end with a total is refused. Pass 0 to read such a row as data.
+            that contains a total is refused. Pass 0 to read such a row as data.
         quoting: Pass False to treat quotes in CSV as ordinary characters.
         thousands: The thousands separator in CSV or Excel text: `","` for numbers like `1,234.5`,
             or `"."` for numbers like `1.234,5`. By default, it is detected.
         null_values: Strings that mean null in every CSV or Excel column, such as `["NA", "-"]`.
+        null_padding: Pass True to keep CSV rows that have too few fields, with nulls at their end.
         sheet: The name of an Excel sheet, or its position from 0. It is required if a workbook
             has data in several sheets.
         filename: Pass True to add the column `filename`, which contains the path, URL or stored
@@ -122,6 +123,7 @@ def read(
         footer=footer,
         thousands=thousands,
         null_values=null_values,
+        null_padding=null_padding,
         sheet=sheet,
         decompress=decompress,
     )
@@ -138,21 +140,12 @@ def read(
         )
         return with_filename(files, filename) if filename else files
 
-    def with_strings(original: Source, names: Sequence[str]) -> Source:
-        columns = {**dict.fromkeys(names, str), **types_of(schema or {})}
-        if not original.anchor.has_moved:
-            return resolve(source, columns)
-        files = original.with_fixed_files(LazyCluster(peer)).inputs
-        return replace(resolve(files, columns), name=original.name)
-
     source = list(source) if isinstance(source, Iterator) else source
     if not_in is not None:
         inputs = list_plain_inputs(LazyCluster(peer), source, format, version)
         selection = select_new_files(inputs, not_in, peer, replaces_changed=replace_changed)
         resolved = selection.read(LazyCluster(peer), resolve, schema)
     resolved = resolved or resolve(source, schema)
-    if resolved.is_from_csv and not_in is None:
-        resolved = replace(resolved, with_strings=partial(with_strings, resolved))
     return dataset_from_source(resolved, peer, schema if resolved.schema is None else None)
 
 

@@ -64,7 +64,7 @@ from peerdisco.dataset.column_calls import ColumnCall, plan_columns
 from peerdisco.dataset.execution.running import Run, pin_listings
 from peerdisco.dataset.execution.skipped_files import run_on_whole_files
 from peerdisco.dataset.pivoting import Aggregates, Categories, pivot_rows, unpivot_rows
-from peerdisco.dataset.plan.doubts import inherit_doubts
+from peerdisco.dataset.plan.doubts import allow_looking, list_undecided_outputs
 from peerdisco.dataset.plan.nodes import Node, is_from_csv, walk
 from peerdisco.dataset.plan.order import break_ties, plan_limit
 from peerdisco.dataset.plan.python_steps import (
@@ -770,7 +770,7 @@ class Dataset(DatasetActions):
             may_hide_totals=may_compute_values(query),
             is_interval=is_filtered_by_interval(query),
             whole_tables=frozenset(list_whole_tables(self._table)),
-            doubts=inherit_doubts(query),
+            doubts=list_undecided_outputs(query),
             sample_column=partial(sample_times, query),
         )
         return dataset_from_source(source, options.get("peer") or self._peer)
@@ -812,10 +812,10 @@ class Dataset(DatasetActions):
         Returns:
             A list that prints as a table. It has one dictionary per column, with the keys `column`,
             `type`, `count` (of non-null values), `nulls`, `distinct`, `min` and `max`. The minimum
-            and maximum are strings, or None for lists, structs, and numbers or
-            dates that were read as text.
+            and maximum are strings, or None for lists, structs and undecided columns.
         """
-        return describe_cells(self._then(Cells()), options).without_ranges(self._list_unordered())
+        summary = describe_cells(self._for_display()._then(Cells()), options)
+        return summary.without_ranges(list_undecided_outputs(self._table))
 
     def summary(self, **options: Any) -> Summary:
         """Like `describe`, but add the mean, standard deviation and quartiles of numbers.
@@ -836,9 +836,8 @@ class Dataset(DatasetActions):
             >>> numbers["mean"], numbers["50%"]
             (4.0, 2.5)
         """
-        return summarize_cells(self._then(NumericCells()), options).without_ranges(
-            self._list_unordered()
-        )
+        summary = summarize_cells(self._for_display()._then(NumericCells()), options)
+        return summary.without_ranges(list_undecided_outputs(self._table))
 
     @cached_property
     def schema(self) -> pa.Schema:
@@ -857,7 +856,8 @@ class Dataset(DatasetActions):
                     )
             # A sample drops JSON rows before they are converted, and a filter only afterwards.
             is_source = is_json(self._node.source)
-            return (self.sample(0, seed=0) if is_source else self.filter("false")).collect().schema
+            rows = self.sample(0, seed=0) if is_source else self.filter("false")
+            return rows._for_display().collect().schema
         return visible_schema(known) if visible_names(known) else pa.schema([])
 
     @property
@@ -902,9 +902,9 @@ class Dataset(DatasetActions):
     def _resolve_results(self, results: Mapping[str, Result]) -> dict[str, str | Sql]:
         return Terms(self._table).resolve_results(constants_to_sql(results))
 
-    def _list_unordered(self) -> list[str]:
-        """Return the lowercase names of the columns whose order as text is in doubt."""
-        return [name for name, doubt in inherit_doubts(self._table).items() if doubt.is_about_order]
+    def _for_display(self) -> Dataset:
+        """Return the same table, whose result may contain undecided columns as they are."""
+        return Dataset(allow_looking(self._table), self._peer)
 
     def _apply_sample(self, draw: Draw) -> Dataset:
         draw = make_independent(draw, self._table)

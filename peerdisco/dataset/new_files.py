@@ -21,7 +21,7 @@ from peerdisco.client.resolve import Peer
 from peerdisco.client.steps.current import read_recorded
 from peerdisco.client.table_ids import table_id
 from peerdisco.client.warnings import deferred_warnings
-from peerdisco.dataset.sources.declared import Columns, types_of
+from peerdisco.dataset.sources.declared import Columns
 from peerdisco.dataset.sources.deliveries import (
     NAME,
     VERSION,
@@ -62,21 +62,9 @@ class Selection(NamedTuple):
     ) -> Source:
         """Return a source for the good files, with their names and versions as columns."""
         load, inspected = _inspect_good_files(self.load, lambda inputs: resolve(inputs, declared))
-
-        def build(source: Source | None, columns: Columns | None) -> Source:
-            return self._complete(
-                cluster, load, source, lambda files: resolve(files, columns), columns
-            )
-
-        def with_strings(names: Sequence[str]) -> Source:
-            if original.anchor.has_moved:  # The relative paths would now name other files.
-                return original
-            # The user has not declared these columns, so a file that lacks them is not bad.
-            columns = {**dict.fromkeys(names, str), **types_of(declared or {})}
-            return build(resolve(load.inputs, columns), columns) if original.inputs else original
-
-        original = build(inspected, declared)
-        return replace(original, with_strings=with_strings) if original.is_from_csv else original
+        return self._complete(
+            cluster, load, inspected, lambda files: resolve(files, declared), declared
+        )
 
     def _complete(
         self,

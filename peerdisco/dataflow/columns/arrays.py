@@ -10,6 +10,7 @@ import datetime as dt
 from collections.abc import Iterator, Sequence
 from decimal import Decimal
 from itertools import chain
+from numbers import Real
 from typing import Any
 from uuid import UUID
 
@@ -17,6 +18,8 @@ import numpy as np
 import pyarrow as pa
 
 from peerdisco.dataflow.columns.categories import decode_dictionary
+from peerdisco.dataflow.values.models import MISSING_TYPES
+from peerdisco.native import types_of
 
 PANDAS_TYPES = ("pandas.period", "pandas.interval")
 """The names of the types that pandas adds to Arrow."""
@@ -41,6 +44,11 @@ def array_of(values: Sequence[Any]) -> pa.Array:
     Raises ValueError if no type can.
     """
     values = list(values)
+    if float in (classes := types_of(values)) and not classes <= {float, int, type(None)}:
+        present = [None if is_missing(value) else value for value in values]
+        # pandas writes NaN for a missing value of any type, but among numbers it is a value.
+        is_number = (isinstance(value, Real) and not isinstance(value, bool) for value in present)
+        values = values if any(is_number) else present
     first = next((value for value in values if value is not None), None)
     try:
         check_values(values)
@@ -118,7 +126,7 @@ def is_missing(value: Any) -> bool:
     """Return True if a value is None, NaN, `pandas.NA` or `pandas.NaT`."""
     if isinstance(value, float):
         return value != value
-    return value is None or type(value).__name__ in ("NAType", "NaTType")
+    return value is None or type(value).__name__ in MISSING_TYPES
 
 
 def _has_nanoseconds(value: Any) -> bool:

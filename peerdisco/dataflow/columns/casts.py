@@ -10,6 +10,7 @@ from __future__ import annotations
 import datetime as dt
 import math
 import re
+from collections.abc import Iterable
 from contextlib import suppress
 from decimal import Decimal
 from typing import Any
@@ -28,6 +29,8 @@ EXPONENT_MAX = 400
 
 _INTERVAL = np.dtype([("months", "i4"), ("days", "i4"), ("nanoseconds", "i8")])
 _EPOCH = dt.datetime.fromtimestamp(0, dt.UTC)
+_UTC = (None, "UTC", "Etc/UTC", "+00:00")
+"""The zones of times that count as UTC."""
 _NUMBER = re.compile(r"[-+]?(\d+\.?\d*|\.\d+)(e[-+]?\d+)?", re.ASCII | re.IGNORECASE)
 _CLOCK = r"(\d+):([0-5]\d)(?::([0-5]\d)(?:\.(\d+))?)?"
 _DURATION = re.compile(rf"(?:(-?\d+) days?,? \+?|(-))?{_CLOCK}", re.ASCII)
@@ -63,6 +66,8 @@ def cast(array: pa.Array, kind: pa.DataType) -> pa.Array:
         with suppress(pa.ArrowInvalid):  # Arrow refuses all large ones, even those that fit
             return array.cast(kind)
         return _parse_strings(array.cast(pa.string()), kind)
+    if getattr(source, "tz", None) not in _UTC and types.is_temporal(kind):
+        _check_zone_is_kept(kind)
     result = array.cast(kind)
     if types.is_floating(source) and types.is_floating(kind):
         _check_range(array, result)
@@ -119,9 +124,23 @@ def _check_counts(counts: Any, kind: pa.DataType) -> None:
 
 
 def _check_zone(kind: pa.DataType) -> None:
-    if kind.tz not in (None, "UTC", "Etc/UTC", "+00:00"):
+    if kind.tz not in _UTC:
         raise ValueError(
             "the value has no time zone, so it could be in UTC or in the column's zone"
+        )
+
+
+def check_zones_are_kept(times: Iterable[dt.datetime | None], kind: pa.DataType) -> None:
+    """Raise ValueError if a type would lose the zone of a time. Arrow sees only the first zone."""
+    if any(time and time.utcoffset() for time in times):
+        _check_zone_is_kept(kind)
+
+
+def _check_zone_is_kept(kind: pa.DataType) -> None:
+    if not getattr(kind, "tz", None):
+        raise ValueError(
+            "the value would lose its time zone. Use the type 'timestamptz', or remove the zone "
+            "first"
         )
 
 
@@ -253,6 +272,7 @@ def _parse_timestamp(text: str, kind: pa.DataType) -> int:
         )
     fraction = _FRACTION.search(text)
     moment = dt.datetime.fromisoformat(_FRACTION.sub("", text, 1))
+    check_zones_are_kept([moment], kind)
     if moment.tzinfo is None:
         if types.is_timestamp(kind):
             _check_zone(kind)

@@ -9,6 +9,7 @@ import ast
 import json
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
+from datetime import datetime
 from decimal import Decimal
 from itertools import chain
 from typing import Any
@@ -17,8 +18,8 @@ import numpy as np
 import pyarrow as pa
 from pyarrow import types
 
-from peerdisco.dataflow.columns.arrays import array_of, values_of
-from peerdisco.dataflow.columns.casts import cast, is_text
+from peerdisco.dataflow.columns.arrays import array_of, is_missing, values_of
+from peerdisco.dataflow.columns.casts import cast, check_zones_are_kept, is_text
 from peerdisco.dataflow.columns.json_types import (
     JSON,
     JsonType,
@@ -35,6 +36,7 @@ from peerdisco.dataflow.columns.nesting import (
     with_inner_arrays,
 )
 from peerdisco.dataflow.errors import shown
+from peerdisco.dataflow.values.models import MISSING_TYPES
 from peerdisco.native import types_of
 
 _FAILURES = (pa.ArrowInvalid, ValueError, TypeError, ArithmeticError, NotImplementedError)
@@ -180,6 +182,14 @@ def _build_array(values: Sequence[Any], kind: pa.DataType, has_json: bool) -> pa
     if len(classes) > 1:
         return _build_by_class(values, kind, has_json)
     (value_class,) = classes
+    if value_class.__name__ in MISSING_TYPES or (
+        value_class is float and not types.is_floating(kind)
+    ):
+        values = [None if is_missing(value) else value for value in values]
+        if values.count(None) == len(values):
+            return pa.nulls(len(values), kind)
+    if issubclass(value_class, datetime) and types.is_temporal(kind):
+        check_zones_are_kept(values, kind)
     if (
         is_extension(kind)
         and types.is_nested(kind.storage_type)

@@ -134,7 +134,7 @@ class Layout:
             if not kind or any(_kind_of(value) != kind for value in values):
                 continue
             if _kind_of(name) == kind:
-                data += not _is_year(name) or any(map(_is_year, values))
+                data += not _is_year(name) or 2 * sum(map(_is_year, values)) > len(values)
             elif not position or name.strip() not in _MISSING:  # An index has no name.
                 names += 1
         return bool(names or not data), bool(names and not data and not self._has_notes)

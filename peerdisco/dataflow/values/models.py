@@ -13,6 +13,8 @@ from peerdisco.native import types_of
 
 DEPTH_MAX = 32
 """How deeply models are searched for within lists and dictionaries."""
+MISSING_TYPES = ("NAType", "NaTType")
+"""The classes of pandas' missing values, by name, so that pandas need not be loaded."""
 
 
 def is_model(kind: type) -> bool:
@@ -23,7 +25,8 @@ def is_model(kind: type) -> bool:
 def without_models(values: list[Any]) -> list[Any]:
     """Convert a column's dataclasses, pydantic models and Enum members to plain values.
 
-    A dataclass or a model becomes a dictionary, and an Enum member becomes its value.
+    A dataclass or a model becomes a dictionary, and an Enum member becomes its value. `pandas.NA`
+    and `pandas.NaT` become None.
     """
     return list(map(as_plain, values)) if _contain_models(values) else values
 
@@ -31,6 +34,8 @@ def without_models(values: list[Any]) -> list[Any]:
 def as_plain(value: Any) -> Any:
     """Convert the models and Enum members within one value."""
     kind = type(value)
+    if kind.__name__ in MISSING_TYPES:
+        return None
     if isinstance(value, Enum):
         return as_plain(value.value)
     if hasattr(kind, "model_dump"):
@@ -67,7 +72,8 @@ def _contain_models(values: Sequence[Any]) -> bool:
 
 
 def _needs_conversion(kind: type) -> bool:
-    return is_model(kind) or issubclass(kind, Enum | PurePath) or _is_of_pydantic(kind)
+    is_special = kind.__name__ in MISSING_TYPES or issubclass(kind, Enum | PurePath)
+    return is_special or is_model(kind) or _is_of_pydantic(kind)
 
 
 def _is_of_pydantic(kind: type) -> bool:

@@ -23,8 +23,13 @@ _SIGN = "[-+\N{MINUS SIGN}]?"
 _I = "[i\u0130\u0131]"  # Python folds the two Turkish letters to i, but Arrow does not.
 _WORDS = rf"NA|N/A|n/a|#N/A|null|NULL|None|\\N|(?i:true|false|{_SIGN}(nan|{_I}nf({_I}n{_I}ty)?))"
 _DIGITS = f"{_SIGN}[.,]?[0-9]([-+.,:/'\u20190-9eEtTzZ]|{_BLANK})*([AaPp][Mm])?"
-_MONTHS = "([0-9]+[- ]+[A-Za-z]+[- ]+|[A-Za-z]+ +[0-9]+, +)[0-9]{4}.*"
-NO_TEXT = f"{_BLANK}*(|{_WORDS}|{_DIGITS}|{_MONTHS}){_BLANK}*"
+_AMOUNTS = rf"[-+(]*[$€£¥]?{_BLANK}?{_DIGITS}[$€£¥%]?[-)]?"
+_MONTH = "(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[A-Za-z]*"
+_DATES = (
+    f"([A-Za-z]+,? )?(([0-9]+[-/. ]+)?{_MONTH}[-/. ]+[0-9]+[-/., ]"
+    f"|[0-9]+[-/. ]+{_MONTH}[-/., ]+[0-9]|[0-9]+[-/.][0-9]+[-/.][0-9]).*"
+)
+NO_TEXT = f"{_BLANK}*(|{_WORDS}|{_AMOUNTS}|{_DATES}){_BLANK}*"
 """Matches strings that could be misread as null, a number or a time. Valid in Arrow and Python."""
 _IS_NO_TEXT = re.compile(NO_TEXT)
 _SPECIAL = re.compile(r'[,"\r\n]')
@@ -156,6 +161,8 @@ def _needs_mark(table: Any) -> bool:
     names = table.column_names
     if any(_IS_NO_TEXT.fullmatch(name) or name != name.strip() for name in names):
         return True
+    if table.columns[1:] and table[0].type == pa.string() and _count(table[0], re.escape(names[0])):
+        return True  # The row might pass for a repeated header.
     is_blank = True
     for column in table.columns:
         is_blank = compute.and_(is_blank, column.is_null())

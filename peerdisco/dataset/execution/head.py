@@ -6,9 +6,8 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from peerdisco.client.resolve import LazyCluster
-from peerdisco.dataset.execution.planning import map_sources
 from peerdisco.dataset.execution.running import Run
-from peerdisco.dataset.plan.nodes import Node, has_unsampled_column, walk
+from peerdisco.dataset.plan.nodes import Node, has_unsampled_column, map_sources, walk
 from peerdisco.dataset.plan.sql_steps import SqlStep
 from peerdisco.dataset.results import Rows
 from peerdisco.dataset.sources.files import list_files

@@ -12,8 +12,7 @@ from dataclasses import replace
 from functools import partial
 
 from peerdisco.dataset.execution.finished import Result
-from peerdisco.dataset.execution.planning import map_sources
-from peerdisco.dataset.plan.nodes import Node, find_loads
+from peerdisco.dataset.plan.nodes import Node, find_loads, map_sources
 from peerdisco.dataset.sources.deliveries import Load, warn_of_skipped
 from peerdisco.dataset.sources.filenames import name_in_rows
 from peerdisco.dataset.sources.source import Source

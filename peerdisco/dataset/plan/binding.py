@@ -7,26 +7,26 @@ call that caused them. Tasks bind the remaining nodes after schema inference.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from functools import cache
 from operator import attrgetter
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 import pyarrow as pa
 from duckdb.sqltypes import DuckDBPyType
 
 from peerdisco.dataflow.columns.json_types import JSON
 from peerdisco.dataflow.columns.nesting import types_within
+from peerdisco.dataset.plan.doubts import check_doubts
 from peerdisco.dataset.plan.exchanges import Exchange
 from peerdisco.dataset.plan.hints import (
+    about_column_types,
     about_dates_in_strings,
     about_missing_column,
     about_parsed_dates,
-    about_text_columns,
 )
 from peerdisco.dataset.plan.join_step import Join
-from peerdisco.dataset.plan.nodes import Node, has_unsampled_column, is_idle_load, walk
+from peerdisco.dataset.plan.nodes import Node, is_idle_load, walk
 from peerdisco.dataset.plan.python_steps import ColumnFunction, Limit, Read, Settle, Tabulate
 from peerdisco.dataset.plan.sql_steps import (
     EVERY,
@@ -58,6 +58,7 @@ from peerdisco.dataset.tables.schemas import (
 )
 from peerdisco.errors import BadQuery
 
+T = TypeVar("T")
 SchemaOf = Callable[[Any], pa.Schema | None]
 """A callback that returns a node's schema, or None if the schema is unknown."""
 
@@ -86,39 +87,76 @@ def build_node(step: Step, *inputs: Node, **fields: Any) -> Node:
     Raises BadQuery if the step is invalid for those types.
     """
     node = Node(step, inputs, depth=1 + max((child.depth for child in inputs), default=0), **fields)
+    try:
+        return fit_valueless_columns(inputs, lambda fitted: _with_schema(node.over(*fitted)))
+    except BadQuery:
+        check_doubts(node, ())  # An undecided column is a string, which may be the cause.
+        raise
+
+
+def _with_schema(node: Node) -> Node:
     binding = bind_on_client(node)
     return replace(node, schema=binding and binding.schema)
 
 
 def bind_on_client(node: Node) -> Binding | None:
-    """Compute a node's schema and SQL before the job runs.
-
-    Returns None if an input schema is unknown, or if the step needs the type of a CSV column that
-    had no values in the sample.
-    """
-    engine = planning_engine()
-
-    @cache
-    def with_nulls(current: Node) -> pa.Schema | None:
-        unseen = current.step.unseen if isinstance(current.step, Read) else ()
-        binding = bind(current, engine, with_nulls)
-        return binding and pa.schema(
-            field.with_type(pa.null()) if field.name in unseen else field
-            for field in binding.schema
-        )
-
+    """Compute a node's schema and SQL before the job runs, or None if an input's is unknown."""
     try:
-        return bind(node, engine, attrgetter("schema"))
-    except BadQuery as error:
+        return bind(node, planning_engine(), attrgetter("schema"))
+    except BadQuery:
         if is_idle_load(node):  # Its columns are a guess, and its write does not run the query.
             return None
-        if not has_unsampled_column(node):
-            raise
+        raise
+
+
+def retype(roots: Sequence[Node], kinds: Mapping[Node, Mapping[str, pa.DataType]]) -> list[Node]:
+    """Return plans in which some scans of CSV files or sheets give some columns other types.
+
+    Raises BadQuery if a later step does not accept these types.
+    """
+    retyped: dict[Node, Node] = {}
+    for node in walk(*roots):
+        changed = node.over(*(retyped[child] for child in node.inputs))
+        if node.source and isinstance(node.step, Read) and kinds.get(node):
+            source = node.source.with_types(kinds[node])
+            changed = replace(node, step=replace(source.read, draws=node.step.draws), source=source)
+        retyped[node] = node if changed is node else _with_schema(changed)
+    return [retyped[root] for root in roots]
+
+
+def fit_valueless_columns(roots: Sequence[Node], use: Callable[[Sequence[Node]], T]) -> T:
+    """Call `use` with some plans, giving columns without values another type if it needs that.
+
+    Such a column is a string as long as possible, because `NA` may be a real value.
+    """
+    try:
+        return use(roots)
+    except BadQuery as error:
+        failure = error
+
+    def attempt(columns: Sequence[tuple[Node, str]]) -> list[T]:
+        kinds = {scan: {name: kind for own, name in columns if own is scan} for scan in scans}
         try:
-            with_nulls(node)
+            return [use(retype(roots, kinds))]
         except BadQuery:
-            raise error from None
-    return None
+            return []
+
+    def minimize(kept: list[Any], rest: list[Any]) -> list[Any]:
+        if attempt(kept):
+            return []
+        if len(rest) == 1:
+            return rest
+        first, second = rest[: len(rest) // 2], rest[len(rest) // 2 :]
+        second = minimize(kept + first, second)
+        return minimize(kept + second, first) + second
+
+    scans = {node: node.source.valueless for node in walk(*roots) if node.source}
+    columns = [(scan, name) for scan, names in scans.items() for name in names]
+    # DuckDB cannot choose among the functions of times for the type null.
+    for kind in (pa.null(), pa.timestamp("us")) if columns else ():  # noqa: B007 - `attempt` reads it.
+        if attempt(columns):
+            return attempt(minimize([], columns))[0]
+    raise failure
 
 
 def bind(node: Node, engine: Engine, schema_of: SchemaOf) -> Binding | None:
@@ -192,7 +230,6 @@ def _bind_sql(
             _check_parts(step, node.inputs[0], outputs)
     except BadQuery as error:
         words = [*_explain_error(str(error), step, typed), *_inference_hint(node)]
-        words += about_text_columns(str(error), [node], step.reads(0))
         raise BadQuery(f"{step}: {' '.join(words)}") from None
     selected = (
         f"{'NULL' if name == FILLER else results[name][1]} AS {quoted(name)}"
@@ -358,7 +395,8 @@ def _explain_error(message: str, step: Step, inputs: tuple[pa.Schema, ...]) -> I
     elif hint := about_parsed_dates(message):
         yield message + hint
     else:
-        yield message
+        names = (name for side in range(len(inputs)) for name in step.reads(side))
+        yield about_column_types(message, inputs, names)
         yield from about_dates_in_strings(message, step, inputs)
     for side, schema in enumerate(inputs):
         for field in schema:

@@ -13,6 +13,9 @@ from peerdisco.dataset.plan.sql_steps import Aggregate, Project, Step
 from peerdisco.dataset.sql.engine import quoted
 from peerdisco.dataset.tables.schemas import HIDDEN, lowercase_names
 
+COLUMNS_MAX = 10
+"""The number of columns whose types an error lists."""
+
 ALIAS = re.compile(r"(?P<value>.+)\sas\s+(?P<name>\w+)", re.IGNORECASE)
 _WORDS = re.compile(r"[\w./-]+")
 _MISSING = re.compile(r"there is no column '([^']*)'\.")
@@ -78,9 +81,16 @@ def about_dates_in_strings(message: str, step: Step, inputs: Sequence[pa.Schema]
         )
 
 
-def about_text_columns(message: str, nodes: Iterable[Node], names: Iterable[str]) -> Iterator[str]:
-    """Yield why `read` has left some columns as text, if DuckDB's message is about strings."""
-    sources = [node.source for node in walk(*nodes) if node.source] if "VARCHAR" in message else []
-    for name in sorted(lowercase_names(names)):
-        doubts = filter(None, (source.doubts.get(name) for source in sources))
-        yield from {f"\nNote that {doubt.problem}." for doubt in doubts if doubt.is_about_order}
+def about_column_types(message: str, schemas: Iterable[pa.Schema], names: Iterable[str]) -> str:
+    """Add the types of the named columns to DuckDB's message, if that is about types.
+
+    The list of all signatures of a function is left out.
+    """
+    message, signatures = re.subn(r"\s*Candidate functions:(\n\t.*)*\n*", "\n", message)
+    used = lowercase_names(names)
+    fields = (field for schema in schemas for field in schema if field.name.lower() in used)
+    kinds = dict.fromkeys(f"{field.name!r} is {field.type}" for field in fields)
+    is_about_types = signatures or re.search(r"\b(VARCHAR|BIGINT|DOUBLE)\b", message)
+    if not (kinds and is_about_types):
+        return message
+    return f"{message.rstrip()}\nThe column {', and '.join(list(kinds)[:COLUMNS_MAX])}."

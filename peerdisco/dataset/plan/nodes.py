@@ -165,6 +165,20 @@ def rewrite_plan(root: Node, rewrite: Callable[[Node, tuple[Node, ...]], Node]) 
     return replacements[root]
 
 
+def map_sources(query: Node, change: Callable[[Source], Source]) -> Node:
+    """Return a copy of the query with `change` applied once to each source."""
+    changed: dict[int, Source] = {}
+
+    def rewrite(node: Node, inputs: tuple[Node, ...]) -> Node:
+        if node.source is None:
+            return node.over(*inputs)
+        if id(node.source) not in changed:
+            changed[id(node.source)] = change(node.source)
+        return replace(node, source=changed[id(node.source)])
+
+    return rewrite_plan(query, rewrite)
+
+
 def is_from_csv(root: Node) -> bool:
     """Return True if some of a query's types were inferred from CSV."""
     return any(node.source and node.source.is_from_csv for node in walk(root))

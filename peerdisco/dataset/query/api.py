@@ -13,12 +13,14 @@ from peerdisco.client.tracebacks import with_short_traceback
 from peerdisco.dataset.building import STEPS_MAX
 from peerdisco.dataset.creating import from_items
 from peerdisco.dataset.dataset import Dataset
+from peerdisco.dataset.plan.doubts import check_doubts, list_undecided_outputs, without_doubts
+from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.plan.query_root import mark_query
 from peerdisco.dataset.planner_bugs import reporting_planner_bugs
 from peerdisco.dataset.query.catalog import Catalog, may_be_table
 from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.script import Answer, Script, parse_script
-from peerdisco.dataset.query.statements import SPLIT_IT, TOO_DEEP
+from peerdisco.dataset.query.statements import SPLIT_IT, TOO_DEEP, ResultColumn
 from peerdisco.dataset.query.summaries import build_summary
 from peerdisco.dataset.query.tables import bind_script
 from peerdisco.dataset.query.translation import translate
@@ -88,19 +90,32 @@ def build_query(script: Script, source: Sql, tables: Mapping[str, Any], peer: Pe
             names, types = zip(*columns, strict=True)
             return _as_dataset({"column_name": names, "column_type": types}, catalog.peer)
         if script.answer is Answer.SUMMARY:
-            assert script.query is not None
-            if script.parameters:  # DuckDB's names for expressions would show their values.
-                titles = visible_names(translate(source, found, columns).schema)
-                columns = [old._replace(name=n) for old, n in zip(columns, titles, strict=True)]
-            summary = replace(script, query=build_summary(script.query, columns))
-            found, columns = bind_script(summary, catalog)
-        node = translate(source, found, columns)
+            node = _plan_summary(
+                script, source, catalog, translate(source, found, columns), columns
+            )
+        else:
+            node = translate(source, found, columns)
     except RecursionError:
         raise BadQuery(TOO_DEEP) from None
     if node.depth >= STEPS_MAX:
         refuse(f"a chain of {STEPS_MAX} or more steps", SPLIT_IT)
     # A marked copy of a dataset's own node would compute that dataset a second time.
     return Dataset(node if catalog.is_passed(node) else mark_query(node, source.text), catalog.peer)
+
+
+def _plan_summary(
+    script: Script, source: Sql, catalog: Catalog, rows: Node, columns: Sequence[ResultColumn]
+) -> Node:
+    """Return the plan of SUMMARIZE, given the plan and the columns of the rows to summarize."""
+    assert script.query is not None
+    titles = visible_names(rows.schema)
+    if script.parameters:  # DuckDB's names for expressions would show their values.
+        columns = [old._replace(name=name) for old, name in zip(columns, titles, strict=True)]
+    check_doubts(rows, ())
+    undecided = list_undecided_outputs(rows)
+    positions = [number for number, name in enumerate(titles) if name.lower() in undecided]
+    summary = replace(script, query=build_summary(script.query, columns, positions))
+    return without_doubts(translate(source, *bind_script(summary, catalog)))
 
 
 def _as_dataset(columns: Mapping[str, Sequence[str]], peer: Peer) -> Dataset:

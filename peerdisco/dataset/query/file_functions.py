@@ -35,20 +35,21 @@ from peerdisco.errors import BadQuery
 
 _SYNONYMS = {
     **dict.fromkeys(("sep", "delimiter", "separator"), "delim"),
-    **dict.fromkeys(("dtypes", "column_types"), "types"),
+    **dict.fromkeys(("dtypes", "column_types", "schema"), "types"),
     "column_names": "names",
-    "null": "nullstr",
+    **dict.fromkeys(("null", "null_values"), "nullstr"),
 }
 _TYPES = {
     **dict.fromkeys(("header", "all_varchar", "auto_detect", "hive_partitioning"), "BOOLEAN"),
     **dict.fromkeys(("delim", "quote", "encoding", "thousands", "format", "sheet"), "VARCHAR"),
     **dict.fromkeys(("skip", "footer"), "UINTEGER"),
+    "null_padding": "BOOLEAN",
     "names": "VARCHAR[]",
 }
 """The types to which options are cast, so that `header=1` and a string parameter work too."""
 _CSV_OPTIONS = "header delim skip footer quote encoding thousands nullstr names columns all_varchar"
 _OPTIONS = {
-    "csv": f"{_CSV_OPTIONS} types auto_detect dateformat timestampformat",
+    "csv": f"{_CSV_OPTIONS} types auto_detect null_padding dateformat timestampformat",
     "excel": "types sheet header skip footer nullstr",
     "parquet": "types hive_partitioning hive_types",
     **dict.fromkeys(("json", "jsonl"), "columns format"),
@@ -60,7 +61,7 @@ _WITHOUT_EFFECT = (
 )
 """Options that only tune DuckDB's reader. `read` always matches the columns of files by name."""
 _SAME_AS_READ: dict[str, tuple[object, ...]] = {
-    **dict.fromkeys(("ignore_errors", "null_padding", "normalize_names"), (False,)),
+    **dict.fromkeys(("ignore_errors", "normalize_names"), (False,)),
     **dict.fromkeys(("hive_partitioning", "binary_as_string", "file_row_number"), (False,)),
     **dict.fromkeys(("auto_detect", "strict_mode"), (True,)),
     "compression": ("auto", "auto_detect", "none", "uncompressed", "gzip", "zstd"),
@@ -73,7 +74,6 @@ _REMEDIES = {
     "ignore_errors": "leave it out, and pass max_bad_records to the action",
     "decimal_separator": "leave it out, or give a format, as in types={'price': '1.234,5'}",
     "hive_partitioning": "only Parquet files have partition columns, so parse filename=true",
-    "null_padding": "leave it out, and pass max_bad_records to the action to skip short rows",
 }
 _TIME_FORMATS = {"dateformat": ("date",), "timestampformat": ("timestamp", "datetime")}
 """The declared types to which each of these options applies."""
@@ -198,6 +198,7 @@ class _CsvCall:
         dialect = {
             "delimiter": options["delim"].replace("\\t", "\t") if "delim" in options else None,
             "skip": options.get("skip"),
+            "null_padding": options.get("null_padding"),
             "quoting": bool(options["quote"]) if "quote" in options else None,
         }
         self._dialect = {name: value for name, value in dialect.items() if value is not None}

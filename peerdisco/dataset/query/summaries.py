@@ -6,7 +6,7 @@ DuckDB estimates the quartiles, in a way that depends on the order of the rows. 
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from peerdisco.dataset.query.statements import (
     ResultColumn,
@@ -20,9 +20,16 @@ _NUMBER = re.compile(r"U?(TINYINT|SMALLINT|INTEGER|BIGINT|HUGEINT)|FLOAT|DOUBLE|
 _TIME = re.compile(r"DATE|TIME(STAMP(_\w+| WITH TIME ZONE)?)?")
 
 
-def build_summary(query: Statement, columns: Sequence[ResultColumn]) -> Statement:
-    """Return a query with one row for each column of another query's result."""
+def build_summary(
+    query: Statement, columns: Sequence[ResultColumn], undecided: Collection[int]
+) -> Statement:
+    """Return a query with one row for each column of another query's result.
+
+    The columns at the positions `undecided` have no range.
+    """
     rows = [_summarize_column(f"c{number}", column) for number, column in enumerate(columns)]
+    for number in undecided:
+        rows[number] |= dict.fromkeys(("min", "max"), "NULL::VARCHAR")
     terms = (f'unnest([{", ".join(row[name] for row in rows)}]) AS "{name}"' for name in rows[0])
     aliases = ", ".join(f"c{number}" for number in range(len(columns)))
     source = f"({query_to_sql(query.tree['node'])}) AS summarized({aliases})"

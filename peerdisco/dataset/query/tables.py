@@ -7,14 +7,16 @@ Where DuckDB would choose among several schemas, the name is refused as ambiguou
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, NoReturn
 
-from peerdisco.dataset.plan.hints import about_text_columns
-from peerdisco.dataset.plan.nodes import Node, walk
+from peerdisco.dataset.plan.binding import fit_valueless_columns
+from peerdisco.dataset.plan.doubts import check_doubts
+from peerdisco.dataset.plan.hints import about_column_types
+from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.query.catalog import Catalog, Location
 from peerdisco.dataset.query.folder_columns import (
@@ -86,6 +88,7 @@ class Tables:
         self._widens_inner_stars = widens_inner_stars
         self._mentioned = list_mentioned_names([each.tree for each in script.statements])
         self._nodes: dict[Name, Node] = {}
+        self._bound = self._nodes
         self._origins: dict[Name, Node] = {}
         self._files: set[Name] = set()
         self._found: dict[tuple[Name, Name], Name] = {}
@@ -103,30 +106,30 @@ class Tables:
         Each mention of a Parquet table gets its own scan, with its own columns and filters. Other
         tables are shared, so that no function is called twice and no bad record is counted twice.
         """
-        node = self._nodes[name]
+        node = self._bound[name]
         is_parquet = node.source is not None and node.source.stored is not None
         is_cheap = is_parquet and isinstance(node.step, Read) and not node.step.declared
         return replace(node) if is_cheap and not node.is_guessed else node
 
     def bind(self) -> list[ResultColumn]:
         """Return the columns of the query's result, or raise BadQuery if DuckDB rejects it."""
-        schemas = {name: node.schema for name, node in self._nodes.items()}
         self._check_names()
-        namespace = Namespace(schemas, self.views, self.script.schema)
         try:
-            return bind_statement(self.query, self._catalog.parameters, namespace)
+            return fit_valueless_columns(list(self._nodes.values()), self._bind_to)
         except BadQuery as error:
-            if hints := list(about_text_columns(str(error), self._nodes.values(), self._mentioned)):
-                raise BadQuery("".join([str(error), *hints])) from None
-            steps = (node.step for node in walk(*self._nodes.values()))
-            unsampled = {name for step in steps if isinstance(step, Read) for name in step.unseen}
-            if "VARCHAR" not in str(error) or not unsampled:
-                raise
-            raise BadQuery(
-                f"{error}\nThese CSV columns have no values in the sample, and count as strings: "
-                f"{', '.join(sorted(unsampled))}. Cast them, or pass their types to read with "
-                "schema="
-            ) from None
+            mentioned = lowercase_names(self._mentioned)
+            for node in self._nodes.values() if "VARCHAR" in str(error) else ():
+                check_doubts(node, mentioned & node.names)
+            schemas = (node.schema for node in self._nodes.values() if node.schema)
+            raise BadQuery(about_column_types(str(error), schemas, mentioned)) from None
+
+    def _bind_to(self, nodes: Sequence[Node]) -> list[ResultColumn]:
+        tables = dict(zip(self._nodes, nodes, strict=True))
+        schemas = {name: node.schema for name, node in tables.items()}
+        namespace = Namespace(schemas, self.views, self.script.schema)
+        columns = bind_statement(self.query, self._catalog.parameters, namespace)
+        self._bound = tables
+        return columns
 
     def _check_names(self) -> None:
         """Raise BadQuery if a statement has the unquoted name of a column, such as `2020`."""

@@ -1,4 +1,4 @@
-"""Doubts about single columns of a source. `plan/doubts.py` refuses the affected queries."""
+"""Describes the undecided columns of a source. `plan/doubts.py` refuses the affected queries."""
 
 from __future__ import annotations
 
@@ -8,42 +8,66 @@ from dataclasses import dataclass
 
 from peerdisco.dataset.tables.schemas import lowercase_names
 
+AS_TEXT = "varchar"
+"""The name of the string type that both `read` and SQL accept."""
+
 
 @dataclass(frozen=True)
 class Doubt:
-    """A reason why a column may not mean what it seems to.
+    """The reason why a column is undecided, and the options of `read` that decide it.
 
     Attributes:
-        problem: What is in doubt, and which option of `read` settles it.
-        is_about_order: Whether the values are right, and only their order as text is in doubt.
+        reason: The rest of a sentence that begins with the column's name.
+        kind: The most likely entry for `schema=`, if the column needs one.
+        markers: The values that `null_values=` would have to list.
         other_names: The lowercase names that the column may have in other files. A step that uses
             one of them too loses no rows.
+        may_be_copied: Whether a result may contain the column beside its other name.
     """
 
-    problem: str
-    is_about_order: bool = False
+    name: str
+    reason: str
+    kind: str = ""
+    markers: tuple[str, ...] = ()
     other_names: frozenset[str] = frozenset()
-
-    def after(self, earlier: Doubt | None) -> Doubt:
-        """Combine two doubts about one column to a doubt that stops the queries of both."""
-        return Doubt(f"{self.problem}. Also, {earlier.problem}") if earlier else self
+    may_be_copied: bool = False
 
 
 Doubts = Mapping[str, Doubt]
-"""The doubt about each column, by the column's lowercase name."""
+"""The doubt about each undecided column, by the column's lowercase name."""
 
 
-def describe_text_order(problem: str) -> str:
-    """Return the message for a query that depends on the doubtful order of a column."""
-    return f"the values would be ordered as text, in which '9' follows '10': {problem}"
+def describe_doubts(doubts: Iterable[Doubt]) -> str:
+    """Return the error message for a query that needs undecided columns."""
+    doubts = list(dict.fromkeys(doubts))
+    lines = [f"- {doubt.name!r} {doubt.reason}." for doubt in doubts]
+    markers = list(dict.fromkeys(marker for doubt in doubts for marker in doubt.markers))
+    schema = {doubt.name: doubt.kind for doubt in doubts if doubt.kind}
+    as_text = schema | {
+        doubt.name: AS_TEXT
+        for doubt in doubts
+        if doubt.markers or (doubt.kind and not doubt.other_names)
+    }
+    options = [f"null_values={markers}"] if markers else []
+    options += [f"schema={schema}"] if schema else []
+    if options:
+        start = "If those values mean null in every column, read" if markers else "Read"
+        lines.append(f"{start} the files with {', '.join(options)}.")
+    if as_text != schema:
+        lines.append(f"To keep the text, use schema={as_text} instead.")
+    return "\n".join(["the query needs columns that are undecided:", *lines])
 
 
 def doubt_renamed_columns(
-    files: Iterable[tuple[str, Iterable[str]]], declared: Iterable[str]
+    files: Iterable[tuple[str, Iterable[str]]],
+    declared: Iterable[str],
+    kinds: Mapping[str, tuple[str, str]] | None = None,
 ) -> dict[str, Doubt]:
     """Return a doubt about each column that a file lacks while it has another in its place.
 
-    `files` contains the name and the columns of each file. An added column is no doubt.
+    `files` contains the name and the columns of each file. An added column is no doubt. For files
+    without types, `kinds` maps each lowercase name to the column's kind and its type in `schema=`.
+    Only a column of the same kind can then take the place of another.
     """
     layouts: dict[tuple[str, ...], str] = {}
     for file, names in files:
@@ -53,20 +77,21 @@ def doubt_renamed_columns(
     for names, file in layouts.items() if len(layouts) > 1 else ():
         for name in names:
             files_of[spellings.setdefault(name.lower(), name)].add(file)
-    groups: dict[frozenset[str], list[str]] = defaultdict(list)
+    groups: dict[tuple[frozenset[str], str], list[str]] = defaultdict(list)
     for name, present in files_of.items():
-        groups[frozenset(present)].append(name)
+        groups[frozenset(present), kinds[name.lower()][0] if kinds else ""].append(name)
     settled = lowercase_names(declared)
     doubts = {}
-    for ours, names in groups.items():
-        rivals = [theirs for theirs in groups if ours - theirs and theirs - ours]
-        other_names = lowercase_names(name for theirs in rivals for name in groups[theirs])
+    for (ours, kind), names in groups.items():
+        rivals = [key for key in groups if key[1] == kind and ours - key[0] and key[0] - ours]
+        other_names = lowercase_names(name for key in rivals for name in groups[key])
         for name in (name for name in names if rivals and name.lower() not in settled):
-            problem = (
-                f"{min(rivals[0] - ours)} has no column {name!r}, but has "
-                f"{groups[rivals[0]][0]!r}, which {min(ours - rivals[0])} lacks. If the column was "
-                "renamed, use coalesce() of both names. If it is null in such files, name its type "
-                "in schema="
+            theirs = rivals[0][0]
+            reason = (
+                f"is missing from {min(theirs - ours)}, which has {groups[rivals[0]][0]!r} "
+                f"instead, unlike {min(ours - theirs)}. If the column was renamed, use coalesce() "
+                "of both names. If it is null in such files, name its type in schema="
             )
-            doubts[name.lower()] = Doubt(problem, other_names=other_names)
+            entry = kinds[name.lower()][1] if kinds else ""
+            doubts[name.lower()] = Doubt(name, reason, entry, (), other_names, not kinds)
     return doubts

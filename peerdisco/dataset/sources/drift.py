@@ -59,8 +59,9 @@ class Drift:
             return "", {}
         changes = ", ".join(_differences(self.schema, current))
         old, new = lowercase_names(self.schema.names), lowercase_names(current.names)
-        doubt = Doubt(f"the columns have changed since read was called: {changes}. Call read again")
-        return changes, {**doubts, **dict.fromkeys(sorted(old - new) if new - old else (), doubt)}
+        reason = f"is gone, since the columns have changed: {changes}. Call read again"
+        gone = {name: Doubt(name, reason) for name in sorted(old - new) if new - old}
+        return changes, {**doubts, **gone}
 
 
 def fingerprint_files(files: Sequence[File]) -> frozenset[Hashable]:

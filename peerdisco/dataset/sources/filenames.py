@@ -66,6 +66,10 @@ class _GuessWithFilename:
     def declared(self) -> Collection[str]:
         return self.guess.declared
 
+    def with_types(self, *changes: Any) -> _GuessWithFilename:
+        guess: Any = self.guess
+        return replace(self, guess=guess.with_types(*changes))
+
     def revised(self, updates: Sequence[bytes]) -> pa.Schema:
         return self.guess.revised(updates).append(self.field)
 

@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 FORMATS_OF_OPTIONS = {
     **dict.fromkeys(("header", "skip", "footer", "thousands", "null_values"), ("csv", EXCEL)),
-    **dict.fromkeys(("delimiter", "quoting"), ("csv",)),
+    **dict.fromkeys(("delimiter", "quoting", "null_padding"), ("csv",)),
     "sheet": (EXCEL,),
     "decompress": ("files",),
 }
@@ -35,6 +35,7 @@ HINTS = {
     'schema={"zip": str}',
     "names column_names new_columns": 'use header=["a", "b"], and add skip=1 if the file has '
     "a header of its own",
+    "pad_short_rows truncate_ragged_lines": "to keep short rows, use null_padding=True",
     "has_header": "use header=False",
     "parse_dates try_parse_dates date_format dateformat timestampformat dayfirst": "dates are "
     'detected. For an unusual or ambiguous format, use schema={"day": "%d/%m/%Y"}',

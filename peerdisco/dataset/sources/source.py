@@ -31,7 +31,12 @@ from peerdisco.dataset.sources.statistics import (
     statistics_from_files,
     statistics_from_footers,
 )
-from peerdisco.dataset.tables.schemas import RequiredColumns, is_wanted, visible_names
+from peerdisco.dataset.tables.schemas import (
+    RequiredColumns,
+    is_wanted,
+    lowercase_names,
+    visible_names,
+)
 from peerdisco.errors import BadQuery
 
 LISTED_MAX = 4096
@@ -73,13 +78,12 @@ class Source:
         drift: Detects whether the files' columns have changed since `read` was called.
         listings: The table versions that the rows come from, once the file list is fixed.
         is_from_csv: Whether some types were inferred from CSV or Excel.
-        with_strings: For CSV, a function that rebuilds the source with the named columns as
-            strings.
+        valueless: The CSV or Excel columns that have no sampled value, and so fit any type.
         with_documents: For a data frame with dictionaries, a function that rebuilds the source with
             the named columns as JSON. The names are lowercase.
         sample_rows: For JSON without a schema, a function that returns the first few rows.
         sample_column: For other sources, a function that returns a few values of a string column.
-        doubts: What `read` could not decide about single columns.
+        doubts: The undecided columns.
         anchor: The folder to which the relative paths in `inputs` refer.
         stored_rows: The job that holds the rows, if they are the result of an earlier query.
         may_hide_totals: Whether that query may have aggregated or changed the values that it read.
@@ -112,7 +116,7 @@ class Source:
     drift: Drift | None = None
     listings: Sequence[Listing] = ()
     is_from_csv: bool = False
-    with_strings: Callable[[Sequence[str]], Source] | None = None
+    valueless: Collection[str] = ()
     with_documents: Callable[[Collection[str]], Source] | None = None
     sample_rows: Callable[[], Sequence[Any]] | None = None
     anchor: Anchor = field(default_factory=Anchor)
@@ -140,13 +144,30 @@ class Source:
         reader = partial(self.reader, columns=None if wanted is None else names)
         return partial(reader, skip_unless=self.bounds) if self.bounds else reader
 
-    def with_ordered(self, names: Collection[str]) -> Source:
-        """Tell a CSV or Excel reader the lowercase names of the columns whose order matters."""
-        guess = getattr(self.reader, "keywords", {}).get("guess")
-        if not names or guess is None or self.reader is None:
-            return self
-        ordered = replace(guess, ordered=tuple(sorted(names)))
-        return replace(self, reader=partial(self.reader, guess=ordered))
+    @property
+    def is_retypable(self) -> bool:
+        """Whether the reader parses the strings of CSV files or sheets."""
+        return "guess" in getattr(self.reader, "keywords", {})
+
+    def with_types(self, kinds: Mapping[str, pa.DataType]) -> Source:
+        """Return a retypable source in which some columns have other types."""
+        reader: Any = self.reader
+        guess: Any = self.read.guess
+        retyped = guess.with_types(kinds, self.valueless)
+        own = reader.keywords["guess"].with_types(kinds, self.valueless)
+        decided = lowercase_names(kinds)
+        return replace(
+            self,
+            read=replace(self.read, guess=retyped, schema=retyped.revised(())),
+            reader=partial(reader, guess=own),
+            schema=own.schema,
+            valueless=[name for name in self.valueless if name not in kinds],
+            doubts={
+                name: doubt
+                for name, doubt in self.doubts.items()
+                if name not in decided or doubt.other_names
+            },
+        )
 
     def _columns(self, wanted: RequiredColumns) -> list[str]:
         return [name for name in visible_names(self.schema) if is_wanted(name, wanted)]

@@ -8,22 +8,25 @@ Where that might change the meaning of the query, `Evolution.string_columns` ref
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import replace
+from operator import attrgetter
 
 import pyarrow as pa
 
-from peerdisco.dataset.plan.binding import build_node
+from peerdisco.dataset.plan.binding import retype
+from peerdisco.dataset.plan.doubts import list_possible_columns, trace_needs
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, is_from_csv, walk
 from peerdisco.dataset.plan.python_steps import Limit, Read, Union
 from peerdisco.dataset.plan.reshaping import Drop
-from peerdisco.dataset.plan.sql_steps import EVERY, Distinct, Filter, Project, Sort, SqlStep, Step
-from peerdisco.dataset.tables.schemas import lowercase_names
+from peerdisco.dataset.plan.sql_steps import Distinct, Filter, Project, Sort, Step
+from peerdisco.dataset.sources.source import Source
+from peerdisco.dataset.tables.schemas import lowercase_names, visible_names
 from peerdisco.dataset.writes.table import Table
+from peerdisco.errors import BadQuery
 
 
 def keep_csv_strings(rows: Node, table: Table) -> Node:
-    """Disable type inference for CSV columns that are copied to a table's string columns."""
+    """Adapt the inferred types of the CSV columns that a query copies to a table."""
 
     def select_strings(inferred: Collection[str]) -> list[str]:
         strings = (field.name for field in table.schema if field.type == pa.string())
@@ -31,35 +34,64 @@ def keep_csv_strings(rows: Node, table: Table) -> Node:
         still_untyped = table.find_empty_columns(names)
         return [name for name in names if name not in still_untyped]
 
+    typed = lowercase_names(field.name for field in table.schema if field.type != pa.string())
+    rows = _retype_copies(rows, attrgetter("valueless"), typed, pa.null())
+    # Inference converts times to UTC, after which nothing would notice that their zone is lost.
+    local = [field.name for field in table.schema if field.type == pa.timestamp("us")]
+    rows = _retype_copies(rows, _list_zoned_columns, lowercase_names(local), pa.timestamp("us"))
     return read_as_strings(rows, select_strings)
 
 
-def read_as_strings(rows: Node, select: Callable[[Collection[str]], Sequence[str]]) -> Node:
-    """Read some CSV columns of a query as strings, if the query only passes them on.
-
-    `select` receives the lowercase names of such columns whose types were inferred, and returns the
-    names of the columns to read as strings.
-    """
-    first, *later = walk(rows)
-    source = first.source
-    read = first.step
-    is_chain = all(isinstance(node.step, SqlStep) and len(node.inputs) == 1 for node in later)
-    if not (is_chain and source and source.with_strings and isinstance(read, Read)):
-        return rows
-    used = lowercase_names(name for node in later for name in list_computed_columns(node.step))
-    guessed = lowercase_names(
+def _list_zoned_columns(source: Source) -> list[str]:
+    inferred = _list_inferred_columns(source)
+    return [
         field.name
         for field in source.schema or ()
-        if field.type not in (pa.string(), pa.null()) or field.name in read.unseen
+        if field.name in inferred and field.type == pa.timestamp("us", "UTC")
+    ]
+
+
+def _list_inferred_columns(source: Source) -> list[str]:
+    declared = source.read.guess.declared if source.read.guess else ()
+    return [name for name in visible_names(source.schema) if name not in declared]
+
+
+def read_as_strings(rows: Node, select: Callable[[Collection[str]], Sequence[str]]) -> Node:
+    """Read the CSV columns as strings that a query only copies to some of its outputs.
+
+    `select` receives the lowercase names of the query's outputs, and returns the names of those
+    that must be strings.
+    """
+    outputs = select(list_possible_columns(rows)[rows]) if is_from_csv(rows) else ()
+    return _retype_copies(rows, _list_inferred_columns, lowercase_names(outputs), pa.string())
+
+
+def _retype_copies(
+    rows: Node,
+    list_columns: Callable[[Source], Iterable[str]],
+    outputs: frozenset[str],
+    kind: pa.DataType,
+) -> Node:
+    """Give a type to the listed CSV columns whose only use is to be copied to `outputs`."""
+    scans = {
+        node: list_columns(node.source)
+        for node in walk(rows)
+        if node.source and node.source.is_retypable
+    }
+    others = list_possible_columns(rows)[rows] - outputs
+    copied, used = (
+        {node: wanted for node, _, wanted in trace_needs(rows, names)}
+        for names in (outputs, others)
     )
-    names = select(guessed - used)
-    if not names or used.issuperset(EVERY):
+    only_copied = {scan: copied[scan] - used[scan] for scan in scans}
+    kinds = {
+        scan: {name: kind for name in names if name.lower() in only_copied[scan]}
+        for scan, names in scans.items()
+    }
+    try:
+        return retype([rows], kinds)[0]
+    except BadQuery:  # For example, a union has numbers from another source in such a column.
         return rows
-    source = source.with_strings(names)
-    rows = build_node(replace(source.read, draws=read.draws), source=source)
-    for node in later:
-        rows = build_node(node.step, rows)
-    return rows
 
 
 def select_inferred_columns(rows: Node, names: Iterable[str]) -> tuple[str, ...]:

@@ -17,6 +17,7 @@ from peerdisco.client.jobs.saving import stage_file
 from peerdisco.client.steps.current import Steps
 from peerdisco.client.warnings import warn
 from peerdisco.dataset.results import Rows
+from peerdisco.dataset.sources.excel.workbooks import AUTHOR
 from peerdisco.dataset.tables.schemas import visible_schema
 from peerdisco.dataset.writes.sheet_columns import SheetColumn
 from peerdisco.errors import BadQuery
@@ -55,6 +56,7 @@ def save_workbook(rows: Rows, target: str) -> None:
         with stage_file(rows.cluster, target, "xlsx") as path, TemporaryDirectory() as folder:
             options = {"constant_memory": True, "tmpdir": folder, "use_zip64": True}
             with import_module("xlsxwriter").Workbook(path, options) as book:
+                book.set_properties({"author": AUTHOR})
                 _fill_sheet(_add_sheet(book, columns), columns, rows)
     Steps.current.note_saved(target)
 

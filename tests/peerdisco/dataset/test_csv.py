@@ -75,7 +75,8 @@ def test_day_and_month_are_never_swapped_in_silence(rows, monkeypatch):
     with pytest.raises(BadQuery, match=r"'day' can be read in two ways.*%d/%m/%Y.*%m/%d/%Y"):
         rows("day\n01/02/2026\n")
     assert [{"day": date(2026, 2, 1)}] == rows("day\n01/02/2026\n", schema={"day": "%d/%m/%Y"})
-    assert {"day": "13/01/2026"} in rows("day\n13/01/2026\n", "day\n01/13/2026\n")
+    with pytest.raises(BadQuery, match="'day' fits no single format"):
+        rows("day\n13/01/2026\n", "day\n01/13/2026\n")
 
 
 @pytest.mark.ci
@@ -121,8 +122,9 @@ def test_an_invalid_value_beyond_the_sample_is_reported_with_its_line(rows, monk
     assert [{"n": 1}] * 20 + [{"n": 2}] == rows(content, max_bad_records=1)
 
 
-def test_an_invalid_value_within_the_sample_makes_the_column_text(rows):
-    assert {"n": "1"} in rows("n\n1\n2\nmany\n")
+def test_an_invalid_value_within_the_sample_makes_the_column_undecided(rows):
+    with pytest.raises(BadQuery, match="but also 'many'"):
+        rows("n\n1\n2\nmany\n")
     assert [{"n": 1}, {"n": 2}] == rows("n\n1\n2\nmany\n", schema={"n": int}, max_bad_records=1)
 
 
@@ -131,7 +133,6 @@ def test_an_invalid_value_within_the_sample_makes_the_column_text(rows):
     "values",
     [["007.1", "038.10"], ["192.168.100.200", "10.0.0.1"], ["12E3", "45E1"], ["2026-01-05-12"]],
 )
-@pytest.mark.filterwarnings("ignore:the column 'v' is read as text")
 def test_codes_and_addresses_are_text(rows, values):
     assert values == [row["v"] for row in rows("v,n\n" + "".join(f"{v},1\n" for v in values))]
 
@@ -140,31 +141,23 @@ def test_codes_and_addresses_are_text(rows, values):
 @pytest.mark.parametrize(
     ("values", "doubt"),
     [
-        ([*range(1, 40), 1.5, "-"], "as text, because of '-'"),
-        (["?", *range(40)], "as text, because of '\\?'"),
-        ([0, 1] * 20 + ["x", "y", "z"], "as text, because of 'x'"),
-        ([*range(40), "007"], "as text, because of '007', which may be a code"),
-        (["2026-01-05", "2026-01-06", "soon"], "as text, because of 'soon'"),
-        (["1/23/20 17:00"], "is a date.*schema={'v': '%m/%d/%y %H:%M'}\\."),
-        (["10:11", "10:12", "never"], "is a time of day.*some contain 'never'"),
-        (["10:00:00+01", "10:30:00+02"], "no type holds a time of day with a zone"),
-        (["2026-01-05T10:00:00.1234567Z"] * 2 + ["0001-01-01T00:00:00Z"], "no type has both"),
-        (["9:11:12"], "as text. If '9:11:12' is a time of day"),
-        (['"2,3"', '"4,10"', 7], "as text, because it seems to have lists"),
-        (['"2,3"', 7], "'2,3', which may be lists"),
+        ([*range(1, 40), 1.5, "-"], "but also '-'"),
+        (["2026-01-05", "2026-01-06", "soon"], "but also 'soon'"),
+        (["1/23/20 17:00"], "may be '%m/%d/%y %H:%M'"),
+        (["10:11", "10:12", "never"], "but also 'never'"),
+        (["10:00:00+01", "10:30:00+02"], "fits no single format"),
+        (["2026-01-05T10:00:00.1234567Z", "0001-01-01T00:00:00Z"], "fits no single format"),
+        (['"2,3"', '"4,10"', 7], "'2,3', which may be lists"),
         (['"101,102,103"'], "'101,102,103', which may be lists"),
-        (["4711-01-02"], "'4711-01-02', which may be lists, versions or codes"),
-        (["3.9", "3.10", "3.11"], "'3.10', which may be lists, versions"),
-        (["$9.00", "$10.00"], "because of the unit in '\\$9.00'"),
-        (["12345678901234567.89"], "as text, because its numbers"),
+        (["4711-01-02"], "'4711-01-02', which may be lists or codes"),
+        (["12345678901234567.89"], "fits no single format"),
     ],
 )
-def test_doubtful_values_stay_text_and_cannot_be_sorted(rows, values, doubt):
+def test_an_undecided_column_needs_a_declared_type(rows, values, doubt):
     text = "k,v\n" + "".join(f"a,{one}\n" for one in values)
     strings = [str(one).strip('"') for one in values]
-    assert strings == [row["v"] for row in rows(text)]
-    with pytest.raises(BadQuery, match=f"the column 'v' .*{doubt}"):
-        rows(text, sort="v")
+    with pytest.raises(BadQuery, match=f"'v' .*{doubt}"):
+        rows(text)
     assert sorted(strings) == [row["v"] for row in rows(text, sort="v", schema={"v": str})]
 
 
@@ -172,8 +165,6 @@ def test_doubtful_values_stay_text_and_cannot_be_sorted(rows, values, doubt):
     "values",
     [
         ["01067", "10115", "20095"],
-        ["08:30", "10:15"],
-        ["2026-01-05 09:00:00 UTC", "2026-01-05 10:00:00 UTC"],
         ["7 Oaks", "Oslo", "Rome"],
         [3.25, 9.5, 10.5],
     ],
@@ -212,18 +203,18 @@ def test_declared_types_convert_as_in_other_formats(rows):
 
 @pytest.mark.ci
 def test_another_column_or_file_does_not_decide_a_format(rows):
-    with pytest.raises(BadQuery, match=r"'kg' can be read in two ways, as in '1.250'"):
+    with pytest.raises(BadQuery, match=r"'kg' in .* can be read in two ways, as in '1.250'"):
         rows("price;kg\n2,5;1.250\n")
     assert [{"price": 2.5, "kg": 1250}] == rows("price;kg\n2,5;1.250\n", schema={"kg": "1.234,5"})
-    assert 1.25 == rows('shelves,kg\n"2,3",1.250\n"4,10",2.500\n')[0]["kg"]
-    with pytest.raises(BadQuery, match=r"1.CSV: the column 'day' can be read in two ways"):
+    assert 1.25 == rows('shelves,kg\n"2,3",1.250\n"4,10",2.500\n', schema={"shelves": str})[0]["kg"]
+    with pytest.raises(BadQuery, match=r"'day' in .*1.CSV can be read in two ways"):
         rows("day\n25/03/2026\n", "day\n03/04/2026\n")
 
 
 @pytest.mark.ci
 def test_an_ambiguous_number_beyond_the_sample_of_a_file_is_refused(rows, monkeypatch):
     monkeypatch.setattr(csv_source, "SAMPLE_ROWS", 5)
-    with pytest.raises(ValueError, match=r"1.CSV: the column 'kg' can be read in two ways"):
+    with pytest.raises(ValueError, match=r"1.CSV: .*\n- 'kg' can be read in two ways"):
         rows("k;kg\na;2,5\n", "k;kg\n" + "a;1\n" * 9 + "a;1.250\n")
 
 
@@ -306,7 +297,9 @@ def test_declared_types_read_plain_texts(rows):
 @pytest.mark.ci
 def test_files_are_matched_by_their_headers(rows):
     expected = [{"a": 1.0, "b": "x", "c": None}, {"a": 0.5, "b": None, "c": True}]
-    assert expected == rows("a,b\n1,x\n", "", "a,b\n", "c,a\nTRUE,0.5\n")
+    assert expected == rows(
+        "a,b\n1,x\n", "", "a,b\n", "c,a\nTRUE,0.5\n", schema={"b": str, "c": bool}
+    )
     with pytest.raises(BadInput, match="has the delimiter ';'"):
         rows("a;b\n1;x\n")
 

@@ -88,11 +88,10 @@ def test_a_late_decimal_comma_is_read(table):
 
 
 @pytest.mark.ci
-def test_late_numbers_in_a_column_of_text_cannot_be_sorted(table):
+def test_late_numbers_make_a_column_of_text_undecided(table):
     for early, late in ("", [*range(300), "-"]), ("-", [*range(3000)]):
-        assert str(late[-1]) == values(table(early, late))[-1]
-        with pytest.raises(ValueError, match="'v' is read as text, because of '-'"):
-            values(table(early, late).agg(v="max(v)"))
+        with pytest.raises(ValueError, match="but also '-'"):
+            values(table(early, late))
     assert ["b"] == values(table("-", ["a", "b"]).agg(v="max(v)"))
 
 

@@ -12,7 +12,7 @@ pytest.importorskip("duckdb")
 import duckdb
 import pyarrow as pa
 
-from peerdisco import BadQuery, from_items, read
+from peerdisco import from_items, read
 from peerdisco.dataset.sources.csv import source as csv_source
 
 NANOSECONDS = pa.array([1, 1_700_000_000_123_456_789, None])
@@ -121,14 +121,6 @@ def test_write_warns_of_values_that_csv_cannot_preserve(tmp_path, columns, warni
 def test_writing_a_single_column_in_parts_warns_of_empty_strings(tmp_path):
     with pytest.warns(UserWarning, match="'x' .* empty strings as nulls"):
         from_items([{"x": ""}]).write(f"file://{tmp_path}/t", "csv", runner="inline")
-
-
-@pytest.mark.quick
-def test_quoted_numbers_under_a_partly_quoted_header_are_text_that_cannot_be_sorted(tmp_path):
-    (path := tmp_path / "t.csv").write_text('id,"price"\n1,"2.5"\n')
-    with pytest.raises(BadQuery, match="'price' is read as text, because of its quotes"):
-        read(path).sort("price").collect(runner="inline")
-    assert 2.5 == next(iter(read(path, schema={"price": float}).collect(runner="inline")))["price"]
 
 
 @pytest.mark.parametrize("header", ['id,"unit price"', 'größe,"unit price"', 'id,"größe"'])

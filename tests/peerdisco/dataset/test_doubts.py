@@ -1,7 +1,9 @@
-"""A doubt about a column stops the queries that depend on it. A doubt about rows stops all."""
+"""An undecided column stops the queries that need it. A doubt about rows stops all."""
 
 import gzip
 import json
+import re
+from datetime import UTC, date, datetime, time, timedelta, timezone
 from pathlib import Path
 
 import pytest
@@ -11,7 +13,7 @@ pytest.importorskip("duckdb")
 import pyarrow as pa
 from pyarrow import feather, parquet
 
-from peerdisco import DDFS, BadInput, BadQuery, from_items, query, read
+from peerdisco import DDFS, BadInput, BadQuery, call, from_items, query, read
 from peerdisco.dataset.sources.csv import source as csv_source
 
 HERE = {"runner": "inline"}
@@ -37,60 +39,204 @@ def sales(put):
     return read(put("sales.csv", "id,amount\n1,9\n2,100\n3,-\n4,25\n"))
 
 
-ORDERED = {
-    "sort": lambda sales: sales.sort("amount desc"),
-    "comparison": lambda sales: sales.filter("amount < '50'"),
-    "renamed": lambda sales: sales.rename(n="amount").limit(9).agg(top="max(nullif(n, '-'))"),
-    "function": lambda sales: sales.filter(bool).distinct("id", keep="amount"),
-    "window": lambda sales: sales.with_columns(n="rank() over (order by amount)"),
-    "join": lambda sales: sales.join(sales, on="id", suffix="_r").sort("amount_r"),
-    "sql": lambda sales: query("select arg_max(id, a) from (select id, amount a from s)", s=sales),
-    "union": lambda sales: from_items([{"amount": "a"}]).union(sales).sort("amount"),
-    "map": lambda sales: sales.map(dict).map(dict).sort("amount"),
-    "persist": lambda sales: sales.persist(**HERE).sort("amount"),
+def column_of(put, values, name="x", **options):
+    lines = "".join(f'{number},"{value}"\n' for number, value in enumerate(values))
+    return read(put("a.csv", f"id,{name}\n{lines}"), **options)
+
+
+def pasted(error, after=" the files with "):
+    """Return the options that an error advises."""
+    text = re.search(f"{after}(.*[]}}])", str(error))[1]
+    return eval(f"dict({text})")
+
+
+DECIDED = {
+    "prices": (["12.50", "4.10", "4.5"], [12.5, 4.1, 4.5]),
+    "dollars": (["$9.00", "-$1,200.50", "7", "NA"], [9.0, -1200.5, 7.0, None]),
+    "euros": (["9,50 €", "1.200,00\xa0€"], [9.5, 1200.0]),
+    "whole amounts": (["£9", "£10"], [9, 10]),
+    "percentages": (["1.1%", "7 %", "-100%", ""], [0.011, 0.07, -1.0, None]),
+    "times": (["9:05", "23:59:01", "1:30 PM"], [time(9, 5), time(23, 59, 1), time(13, 30)]),
+    "rare format": (["Sept. 5 2026", "March 12 2026"], [date(2026, 9, 5), date(2026, 3, 12)]),
+    "UTC": (["2026-01-05 10:00:00 UTC"], [datetime(2026, 1, 5, 10, tzinfo=UTC)]),
+    "zeros": (["12", "007", "-", "9"], None),
+    "large": (["12", "9223372036854775808"], None),
+    "codes": (["71050", "85120A", "9", "-"], None),
+    "hyphens": (["2026-001", "123-45-6789", "5"], None),
+    "hexadecimal": (["12E3", "3f2a", "1e10", "1234"], None),
+    "versions": (["1.2.3", "1.10.0"], None),
+    "words": (["1", "2", "K", "PK"], None),
 }
 
 
-@pytest.mark.ci("sort", "sql")
-@pytest.mark.parametrize("name", ORDERED)
-def test_numbers_with_a_dash_are_not_ordered_as_text(sales, name):
-    with pytest.raises(BadQuery, match=r"'amount' is read as text.*null_values=\['-'\]"):
-        ORDERED[name](sales).collect(**HERE)
-
-
-def test_numbers_with_a_dash_can_be_shown_copied_matched_and_cast(sales):
-    sales.sort("id desc").write("copy.parquet", **HERE)
-    assert 1 == sales.filter("amount = '-'").count(**HERE)
-    assert 4 == sales.group_by("amount").count().distinct().limit(9).count(**HERE)
-    assert 100 == first(sales.agg(top="max(try_cast(amount as int))"))
-    assert 3 == first(sales.agg(top="max(length(amount))"))
-    assert 100 == first(
-        sales.map(lambda row: {"amount": int(row["amount"].strip("-") or 0)}).sort("amount desc")
+@pytest.mark.ci("prices", "dollars", "percentages", "codes")
+@pytest.mark.parametrize("case", DECIDED)
+def test_the_values_decide_the_type_and_the_name_never_does(put, case):
+    name = "conversions"
+    texts, values = DECIDED[case]
+    rows = column_of(put, texts, name)
+    assert repr(values or texts) == repr(rows.collect(**HERE)[name]).replace(
+        "zoneinfo.ZoneInfo(key='UTC')", "datetime.timezone.utc"
     )
-    assert "9" == first(query("select (select amount from s where id = 1)", s=sales))
-    assert [("1", "4"), (None, None)] == [(r["min"], r["max"]) for r in sales.describe(**HERE)]
-    for compute in (
-        lambda: sales.agg(n="sum(amount)"),
-        lambda: query("select sum(amount) from s", s=sales),
-    ):
-        with pytest.raises(BadQuery, match="null_values="):
-            compute()
+    largest = max(value for value in values or texts if value is not None)
+    assert largest == first(rows.agg(top=f"max({name})"))
+
+
+UNDECIDED = {
+    "dash": (["9", "-", "3000"], [9, None, 3000]),
+    "limit": (["9.5", "<5", "12.3 e", "7", "1"], [9.5, None, None, 7.0, 1.0]),
+    "amounts": (["$9.50", "-", "$10"], [9.5, None, 10.0]),
+    "percentages": (["9%", "?", "10%"], [0.09, None, 0.1]),
+    "code among floats": (["1.5", "3a", "2.5"], [1.5, None, 2.5]),
+    "day or month": (["01/02/2026"], [date(2026, 2, 1)]),
+    "dates": (["01/02/2026", "soon", "03/02/2026"], [date(2026, 2, 1), None, date(2026, 2, 3)]),
+    "short year": (["31/12/25", "30/12/99"], [date(2025, 12, 31), date(1999, 12, 30)]),
+    "list": (["2,3", "4"], [2.3, 4.0]),
+    "currencies": (["$9", "€10"], None),
+    "bare percentage": (["9%", "10"], None),
+    "durations": (["9:10", "59:12"], None),
+    "named zone": (["2026-01-05 10:00:00 EST"], None),
+    "two formats": (["2026-01-05", "31/01/2026"], None),
+}
+
+
+@pytest.mark.ci("dash", "dates")
+@pytest.mark.parametrize("case", UNDECIDED)
+def test_the_advice_for_an_undecided_column_can_be_pasted(put, case):
+    texts, values = UNDECIDED[case]
+    with pytest.raises(BadQuery, match="undecided:\n- 'x' ") as refusal:
+        column_of(put, texts).collect(**HERE)
+    options = pasted(refusal.value)
+    assert (values or texts) == column_of(put, texts, **options).collect(**HERE)["x"]
+    in_sql = ", ".join(f"{name}={value}" for name, value in options.items())
+    assert (values or texts) == query(f"from read_csv('a.csv', {in_sql})").collect(**HERE)["x"]
+
+
+@pytest.mark.parametrize("name", ["a.csv", "a.xlsx"])
+def test_strings_that_write_has_stored_stay_text(put, name):
+    pytest.importorskip("xlsxwriter")
+    cases = (DECIDED | UNDECIDED).values()
+    columns = {f"c{number}": [texts[0]] for number, (texts, _) in enumerate(cases)}
+    from_items(columns).write(name, **HERE)
+    assert columns == read(name).collect(**HERE).to_arrow().to_pydict()
+
+
+def test_amounts_that_an_earlier_release_has_written_without_quotes_stay_text(put):
+    put("a.csv", 'price,day,"n"\n$9.00,Jan 5 2026,1\n')
+    assert [{"price": "$9.00", "day": "Jan 5 2026", "n": 1}] == read("a.csv").take(1, **HERE)
+
+
+def test_one_error_names_all_undecided_columns_that_are_needed(put):
+    put("a.csv", "a,b,c\n1,01/02/2026,1\n-,03/04/2026,2\n3,05/06/2026,?\n")
+    with pytest.raises(BadQuery, match=r"- 'a' .*\n- 'b' .*\nIf") as refusal:
+        read("a.csv").drop("c").collect(**HERE)
+    as_text = read("a.csv", **pasted(refusal.value, "To keep the text, use "))
+    assert ["1", "-", "3"] == as_text.drop("c").collect(**HERE)["a"]
+
+
+USES = {
+    "copy": lambda sales: sales,
+    "sort": lambda sales: sales.sort("amount desc"),
+    "match": lambda sales: sales.filter("amount = '-'").select("id"),
+    "sum": lambda sales: sales.agg(n="sum(amount)"),
+    "renamed": lambda sales: sales.rename(n="amount").limit(9).agg(top="max(substr(n, 1))"),
+    "function": lambda sales: sales.filter(bool).select("id"),
+    "call": lambda sales: sales.with_columns(n=call(len, "amount")).select("n"),
+    "renamed after a call": lambda sales: sales.with_columns(n=call(str, "id")).rename(a="amount"),
+    "window": lambda sales: sales.with_columns(n="rank() over (order by amount)").select("n"),
+    "join": lambda sales: sales.join(sales, on="id", suffix="_r").sort("amount_r"),
+    "distinct": lambda sales: sales.distinct().select("id"),
+    "sql": lambda sales: query("select argmax(id, a) from (select id, amount a from s)", s=sales),
+    "sql sum": lambda sales: query("select sum(amount) from s", s=sales),
+    "union": lambda sales: from_items([{"amount": "a"}]).union(sales).sort("amount"),
+}
+
+
+@pytest.mark.ci("copy", "sort", "sql")
+@pytest.mark.parametrize("name", USES)
+def test_a_query_that_needs_an_undecided_column_is_refused(sales, name):
+    actions = [
+        lambda rows: rows.take(1, **HERE),
+        lambda rows: rows.persist(**HERE),
+        lambda rows: rows.write("copy.parquet", **HERE),
+    ]
+    if name not in ("copy", "renamed after a call"):
+        actions += [lambda rows: rows.show(**HERE), lambda rows: rows.describe(**HERE)]
+    for action in actions:
+        with pytest.raises(BadQuery, match=r"(?s)'amount' has numbers.*null_values=\['-'\]"):
+            action(USES[name](sales))
 
 
 @pytest.mark.ci
-def test_an_ambiguous_date_stops_only_the_queries_that_use_it(put):
-    days = read(put("days.csv", "day,n\n01/02/2026,5\n"))
-    assert 5 == first(days.rename(d="day").with_columns(m="month(d)").agg(n="sum(n)"))
-    assert 1 == first(query("select count(*) from 'days.csv' where n > 1"))
-    uses = (
-        days,
-        days.filter("month(day) = 1").select("n"),
-        days.map(len),
-        days.distinct().select("n"),
-    )
-    for used in uses:
-        with pytest.raises(BadQuery, match="'day' can be read in two ways"):
-            used.collect(**HERE)
+def test_an_undecided_column_can_be_looked_at_or_left_out(sales, nodes, capsys):
+    sales.rename(a="amount").sort("id desc").show(2, **HERE)
+    assert ["id", "a", "4", "25", "3", "-"] == capsys.readouterr().out.split()[:6]
+    assert ["100", "-"] == query("from s where id > 1 limit 2", s=sales).head(**HERE)["amount"]
+    for summary in (sales.describe(**HERE), query("summarize 'sales.csv'").collect(**HERE)):
+        assert [("1", "4"), (None, None)] == [(row["min"], row["max"]) for row in summary]
+    with_call = read("sales.csv", peer=nodes[0].address).with_columns(n=call(str, "id"))
+    assert ["id", "amount", "n"] == with_call.columns
+    for rows in (
+        sales.drop("amount"),
+        sales.rename(a="amount").with_columns(b="upper(a)").select("id"),
+        with_call.drop("amount"),
+        sales.select("id", amount="id")
+        .join(sales, on="id", suffix="_r")
+        .drop("amount_r")
+        .sort("id"),
+        query("select id from (from s order by id limit 9)", s=sales),
+    ):
+        assert [1, 2, 3, 4] == rows.collect(**HERE)["id"]
+
+
+@pytest.mark.parametrize("start", ["-", ""])
+def test_a_column_is_undecided_even_if_its_numbers_follow_the_sample(put, monkeypatch, start):
+    monkeypatch.setattr(csv_source, "SAMPLE_ROWS", 10)
+    late = column_of(put, [start] * 20 + ["9", "10", "-", "11"])
+    with pytest.raises(Exception, match=r"null_values=\['-'\]"):
+        late.write("copy.parquet", **HERE)
+    assert 24 == late.count(**HERE)
+
+
+@pytest.mark.ci("dash")
+@pytest.mark.parametrize("case", ["dash", "day or month", "dollars", "times"])
+def test_a_column_that_is_appended_to_a_text_column_stays_text(put, tmp_path, case):
+    texts = (DECIDED | UNDECIDED)[case][0]
+    table = f"file://{tmp_path}/table"
+    from_items([{"id": -1, "text": "a", "n": "b"}]).write(table, **HERE)
+    names = from_items([{"id": number} for number in range(9)])
+    rows = column_of(put, texts).join(names, on="id").rename(text="x")
+    rows.with_columns(n=call(str, "id")).write(table, mode="append", **HERE)
+    assert ["a", *texts] == read(table).sort("id").collect(**HERE)["text"]
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("missing", ["", "NA"])
+def test_a_column_without_values_fits_any_type(put, tmp_path, missing):
+    plan = read(put("a.csv", f"country,jan,feb\nNA,1,{missing}\nNA,2,{missing}\n"))
+    long = plan.unpivot(keep="country").group_by("country").agg(n="sum(value)")
+    assert [{"country": "NA", "n": 3}] == long.take(9, **HERE)
+    summed = query("select country, sum(jan + coalesce(feb, 0)) n from 'a.csv' group by all")
+    assert [{"country": "NA", "n": 3}] == summed.take(9, **HERE)
+    assert 3 == first(query("select sum(value) from (unpivot 'a.csv' on jan, feb)"))
+    assert 0 == plan.filter("year(feb) = 2026").count(**HERE)
+    assert 5 == first(plan.union(from_items([{"feb": 5}])).agg(n="sum(feb)"))
+    table = f"file://{tmp_path}/table"
+    from_items([{"country": "SE", "jan": 1, "feb": 5}]).write(table, **HERE)
+    plan.write(table, mode="append", **HERE)
+    totals = read(table).agg(n="sum(feb)", countries="count(country)")
+    assert [{"n": 5, "countries": 3}] == totals.take(1, **HERE)
+
+
+def test_an_error_about_types_names_the_column_and_no_signatures(put):
+    shops = read(put("a.csv", SHOPS))
+    for compute in (
+        lambda: shops.agg(n="sum(shop)"),
+        lambda: query("select sum(shop) from 'a.csv'"),
+    ):
+        with pytest.raises(BadQuery, match="The column 'shop' is string") as refusal:
+            compute()
+        assert "HUGEINT" not in str(refusal.value)
 
 
 @pytest.mark.ci("csv")
@@ -99,63 +245,154 @@ def test_a_renamed_column_is_not_used_without_its_other_name(put, form):
     for month, row in enumerate([{"amount": 10}, {"euros": 20}]):
         from_items([{"id": month, **row}]).write(f"{month}.{form}", **HERE)
     months = read(f"*.{form}")
+    both = "sum(coalesce(amount, euros))"
     for result in (
         months.agg(n="sum(amount)"),
         months.select("euros"),
-        months.filter("amount > 1"),
+        months.filter("amount > 1").agg(n=both),
+        months.map(dict),
     ):
-        with pytest.raises(BadQuery, match=r"has no column.*schema="):
+        with pytest.raises(BadQuery, match=r"is missing from.*schema="):
             result.collect(**HERE)
-    assert 2 == months.count(**HERE) == len(months.collect(**HERE))
-    assert 30 == first(months.agg(n="sum(coalesce(amount, euros))"))
+    if form == "csv":
+        with pytest.raises(BadQuery, match="is missing from") as refusal:
+            months.collect(**HERE)
+        assert 2 == len(read("*.csv", **pasted(refusal.value)).collect(**HERE))
+    else:
+        with pytest.raises(BadQuery, match="is missing from"):
+            first(months.persist(**HERE).agg(n="sum(amount)"))
+    assert 2 == months.count(**HERE) == len(months.head(**HERE))
+    assert 30 == first(months.agg(n=both)) == first(query(f"select {both} from t", t=months))
     assert 10 == first(read(f"*.{form}", schema={"amount": int}).agg(n="sum(amount)"))
     from_items([{"id": 1, "amount": 20, "note": "new"}]).write(f"1.{form}", **HERE)
     assert 1 == first(read(f"*.{form}").filter("amount > 1").agg(n="count(note)"))
 
 
+def test_a_column_of_another_kind_does_not_take_the_place_of_a_missing_one(put):
+    put("a.csv", "id,odds\n1,2.5\n")
+    put("b.csv", "id,referee,day\n2,first,2026-01-01\n")
+    assert [2.5, None] == read("*.csv").collect(**HERE)["odds"]
+
+
+@pytest.mark.ci
+def test_short_rows_are_kept_with_an_option(put):
+    put("a.csv", "team,goals,odds\nnorth,1,2.5\nsouth,2\nwest,4,1.5\n")
+    with pytest.raises(Exception, match="pass null_padding=True"):
+        read("a.csv").count(**HERE)
+    for games in (
+        read("a.csv", null_padding=True),
+        query("from read_csv('a.csv', null_padding=1)"),
+    ):
+        assert [2.5, None, 1.5] == games.collect(**HERE)["odds"]
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("header", ["shop,amount", '\N{BOM}"shop","amount"', "shop, amount"])
+def test_a_repeated_header_is_skipped(put, header):
+    shops = read(put("a.csv", f"{header}\namount,1\n{header}\nshop,2\n"))
+    assert [1, 2] == shops.collect(**HERE)["amount"]
+    assert 2 == shops.count(**HERE)
+    assert 2 == read(put("b.csv", "word\nan\nword\n")).count(**HERE)
+    from_items([{"a": "a", "b": "b"}]).write("c.csv", **HERE)
+    assert 1 == read("c.csv").count(**HERE)
+
+
+def test_years_are_a_header_unless_most_values_are_years(put):
+    assert ["land", "2023"] == read(put("a.csv", "land,2023\nBE,510\nDE,1990\nFR,900\n")).columns
+
+
+TOKYO = datetime(2026, 4, 1, 5, tzinfo=timezone(timedelta(hours=9)))
+
+
+@pytest.mark.ci("items")
+@pytest.mark.parametrize("source", ["items", "table", "a.csv", "a.jsonl"])
+def test_a_time_does_not_lose_its_zone(put, source):
+    def build(last, kind):
+        times = [TOKYO.astimezone(UTC), last]
+        if source == "items":
+            return from_items([{"at": value} for value in times], schema={"at": kind})
+        if source == "table":
+            return from_items(pa.table({"at": times[::-1]}), schema={"at": kind})
+        line = "{}\n" if source == "a.csv" else '{{"at": "{}"}}\n'
+        text = "at\n" * (source == "a.csv") + "".join(line.format(t.isoformat()) for t in times)
+        return read(put(source, text), schema={"at": kind})
+
+    with pytest.raises(Exception, match=r"'at'.*zone"):
+        build(TOKYO, datetime).collect(**HERE)
+    assert [TOKYO] * 2 == build(TOKYO, "timestamptz").collect(**HERE)["at"]
+    in_utc = build(TOKYO.astimezone(UTC), datetime).collect(**HERE)["at"]
+    assert ["2026-03-31 20:00:00"] * 2 == list(map(str, in_utc))
+
+
+def test_an_appended_time_does_not_lose_its_zone(put, tmp_path):
+    table = f"file://{tmp_path}/table"
+    from_items([{"at": TOKYO.replace(tzinfo=None)}]).write(table, **HERE)
+    with pytest.raises(Exception, match=r"'at'.*zone"):
+        read(put("a.csv", f"at\n{TOKYO}\n")).write(table, mode="append", **HERE)
+    read(put("a.csv", "at\n2026-04-02T05:00:00Z\n")).write(table, mode="append", **HERE)
+    assert [5, 5] == read(table).select(hour='hour("at")').collect(**HERE)["hour"]
+
+
+@pytest.mark.ci
+def test_the_missing_values_of_pandas_are_null():
+    pd = pytest.importorskip("pandas")
+    frame = pd.DataFrame({"at": pd.to_datetime([None, "2026-03-05"]), "name": [None, "a"]})
+    rows = frame.assign(n=pd.array([None, 1], "Int64")).to_dict("records")
+    rows[0] |= {"n": pd.NA}
+    nulls = dict.fromkeys(rows[0])
+    types = {"at": datetime, "name": str, "n": int}
+    for result in (from_items(rows), from_items(rows, schema=types)):
+        assert [nulls] == result.take(1, **HERE)
+    assert [nulls] == from_items([0, 1]).map(rows.__getitem__, schema=types).take(1, **HERE)
+    for kind in (None, datetime):
+        days = from_items([{"day": None}, {"day": "5 March 2026"}])
+        parsed = days.with_columns(day=call(pd.Timestamp, "day", type=kind))
+        assert ["None", "2026-03-05 00:00:00"] == list(map(str, parsed.collect(**HERE)["day"]))
+
+
 SHOPS = "shop,amount\nnorth,10\nsouth,20\nwest,40\n"
+MONTHS = "month,amount\n" + "".join(f"{number},{number + 3}\n" for number in range(1, 8))
+TOTALS = {
+    "last": SHOPS + "Total,70",
+    "first": "shop,amount\nGrand total:,70.3\nnorth,30\n,40\n",
+    "subtotals": "shop,amount\nAll Saints,30\nSubtotal,30\nb,40\nSubtotal,40\nTotal,70\n",
+    "groups": "shop,amount\na,30\nNorth total,30\nb,40\nSouth total,40\nAll shops,70\n",
+    "statistics": SHOPS + "总计,70\nAverage,\nRows,\n",
+    "amounts": "shop;amount\na;1.030 €\nb;-960 €\nSumme;70 €\n",
+    "numeric labels": "year,amount\n2024,30\n2025,40\nTotal,70\n",
+    "other label": MONTHS + "8,21\nFull year,70\n",
+    "no label": MONTHS + ",70\n8,21\n",
+}
 
 
-@pytest.mark.ci("Total,70")
+@pytest.mark.ci("first", "subtotals", "other label")
+@pytest.mark.parametrize("case", TOTALS)
+def test_a_total_is_refused_wherever_it_stands_and_the_advice_drops_it(put, case):
+    with pytest.raises(BadInput, match=r"is a total.*To keep it, pass footer=0") as refusal:
+        read(put("a.csv", TOTALS[case]))
+    options, step = re.search(r"subtotals, pass (.*) and add (.*\))", str(refusal.value)).groups()
+    options += ", thousands='.'" * (case == "amounts")
+    assert 70 == first(eval(f"read('a.csv', {options}){step}").agg(n="sum(amount)"))
+    assert len(TOTALS[case].splitlines()) - 1 == read("a.csv", footer=0).count(**HERE)
+    assert ("footer=1" in str(refusal.value)) == (
+        case in ("last", "amounts", "numeric labels", "other label")
+    )
+
+
 @pytest.mark.parametrize(
-    "ending", ["Total,70", '"Grand total:",1\r\n\r\n', ",70", "Total sales,70\nSource: us,\n"]
-)
-def test_a_total_needs_a_footer(put, ending):
-    count = len(ending.strip().splitlines())
-    with pytest.raises(BadInput, match=f"looks like a total. Pass footer={count} "):
-        read(put("a.csv", SHOPS + ending))
-    assert 70 == first(read("a.csv", footer=count).agg(n="sum(amount)"))
-    assert 3 + count == first(query("select count(*) from read_csv('a.csv', footer=0)"))
-
-
-@pytest.mark.parametrize("ending", ["Total,25", "Total Wine,90", "Totally,70", "Total,70\neast,1"])
-def test_a_row_that_only_resembles_a_total_is_data(put, ending):
-    assert 3 < read(put("a.csv", SHOPS + ending)).count(**HERE)
-
-
-@pytest.mark.parametrize(
-    ("ending", "footer"),
+    "text",
     [
-        ("2026-01-01,All,70,3", 1),
-        (",Net total,70,", 1),
-        ("All,Total,70,9", 1),
-        (",,70,3", 1),
-        (",总计,70,3", 1),
-        (",Total,70,\n,Average,23.33,\n,Rows,3,", 3),
-        ("2026-01-01,All Saints,71,3", 0),
-        ("2026-01-01,east,70,9", 0),
-        ("2026-01-01,Total,25,3", 0),
-        (",Average,5,3", 0),
+        SHOPS + "Total,25",
+        SHOPS + "Total,71",
+        SHOPS + "Totally,70",
+        SHOPS + ",70",
+        MONTHS + "Full year,49\n",
+        "year,sex,n\n2024,F,6\n2024,M,5\n2024,Total,11\n2025,F,7\n2025,M,6\n2025,Total,13\n",
+        "day,change\n" + "".join(f"d{n},{x}\n" for n, x in enumerate([2, -2, 1, -1] * 3 + [1, 1])),
     ],
 )
-def test_the_numbers_decide_if_a_label_only_hints_at_a_total(put, ending, footer):
-    rows = "".join(f"2026-01-01,s{n},{n},{2 + n // 20}\n" for n in (10, 20, 40))
-    put("a.csv", "day,shop,amount,price\n" + rows + ending)
-    if footer:
-        with pytest.raises(BadInput, match=f"Pass footer={footer} "):
-            read("a.csv")
-    else:
-        assert 4 == read("a.csv").count(**HERE)
+def test_a_row_that_only_resembles_a_total_is_data(put, text):
+    assert len(text.splitlines()) - 1 == read(put("a.csv", text)).count(**HERE)
 
 
 def test_the_margin_of_a_large_pivot_table_is_a_total(put):
@@ -166,16 +403,18 @@ def test_the_margin_of_a_large_pivot_table_is_a_total(put):
 
 def test_a_footer_does_not_skip_the_data_of_a_file_without_a_total(put):
     put("a.csv", SHOPS + "Total,70\n")
+    assert 70 == first(read("*.csv", footer=1).agg(n="sum(amount)"))
     put("b.csv", SHOPS)
-    with pytest.raises(BadInput, match=r"b\.csv ends with data"):
-        read("*.csv", footer=1)
+    for footer in (None, 1):
+        with pytest.raises(BadInput, match=r"b\.csv has no such row"):
+            read("*.csv", footer=footer)
 
 
 def test_a_total_in_a_file_that_appears_after_read_is_refused(put):
     put("a.csv", SHOPS)
     shops = read("*.csv")
     put("b.csv", SHOPS + "Total,70\n")
-    with pytest.raises(BadInput, match="looks like a total"):
+    with pytest.raises(BadInput, match="is a total"):
         shops.count(**HERE)
 
 
@@ -282,7 +521,8 @@ def test_a_string_is_not_rounded_to_the_type_of_a_column(put):
 
 
 def test_text_dates_can_be_the_keys_and_partitions_of_an_upsert(put, nodes):
-    days = read(put("a.csv", "day,n\n31/12/25,1\n1/1/26,2\n"), peer=nodes[0].address)
+    put("a.csv", "day,n\n31/12/25,1\n1/1/26,2\n")
+    days = read("a.csv", schema={"day": str}, peer=nodes[0].address)
     for rows in (days, from_items(days.to_arrow(), peer=nodes[0].address)):
         for name, options in {"plain": {}, "parts": {"partition_by": "day"}}.items():
             for _ in range(2):
@@ -307,7 +547,7 @@ def test_a_column_that_is_renamed_after_read_stops_the_queries_that_use_it(tmp_p
     save("b", id=[2], amount=[20], note=["added"])
     assert 30 == first(months.agg(n="sum(amount)"))
     save("b", id=[2], euros=[20])
-    with pytest.raises(BadQuery, match="has no column 'amount', but has 'euros'"):
+    with pytest.raises(BadQuery, match=r"'amount' is missing from .*, which has 'euros'"):
         first(months.agg(n="sum(amount)"))
     save("a", id=[1], euros=[10])
     with pytest.raises(BadQuery, match=r"'amount' is gone.*Call read again"):

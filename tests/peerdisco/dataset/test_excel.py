@@ -235,7 +235,7 @@ def test_titles_are_skipped_and_totals_and_notes_need_a_footer(save):
         assert [1, 3] == columns(read(path))["n"]
     assert columns(read(path, skip=1)) == columns(read(path, skip=2))
     for last, kind in (["Total", 4, 6], "total"), (["Source: us"], "note"):
-        with pytest.raises(BadInput, match=f"looks like a {kind}. Pass footer=1"):
+        with pytest.raises(BadInput, match=f" a {kind}.*Pass footer=1"):
             read(save(*table, last))
         assert [1, 3] == columns(read(save(*table, last), footer=1))["n"]
         assert 3 == len(columns(read(save(*table, last), footer=0))["n"])
@@ -272,11 +272,12 @@ def test_a_sheet_without_a_header_needs_the_header_option(save):
 
 
 @pytest.mark.quick
-def test_text_cells_stay_text_unless_an_option_parses_them(save):
+def test_the_values_of_text_cells_decide_their_type(save):
+    path = save(["n", "zip"], ["9", "01067"], ["n", "zip"], ["10", "10115"])
+    assert {"n": [9, 10], "zip": ["01067", "10115"]} == columns(read(path))
     path = save(["n", "x"], ["6.718", 1.234], ["12", "2.000,5"])
-    assert ["6.718", "12"] == columns(read(path, schema={"x": str}))["n"]
-    with pytest.raises(BadQuery, match="'n' is read as text"):
-        columns(read(path, schema={"x": str}).sort("n"))
+    with pytest.raises(BadQuery, match="'n' can be read in two ways"):
+        columns(read(path, schema={"x": str}))
     assert {"n": [6718, 12], "x": [1.234, 2000.5]} == columns(read(path, thousands="."))
     declared = read(path, schema={"n": str, "x": "decimal(9, 3) like 1.234,5"})
     assert [Decimal("1.234"), Decimal("2000.5")] == columns(declared)["x"]
@@ -342,7 +343,7 @@ def test_rows_after_the_sample_widen_a_column(save, monkeypatch):
     monkeypatch.setattr(csv_source, "SAMPLE_ROWS", 5)
     path = save(["n", "late", "code"], *[[1]] * 6, [1.234, date(2026, 1, 2), "12"])
     last = {name: values[-1] for name, values in columns(read(path)).items()}
-    assert {"n": 1.234, "late": date(2026, 1, 2), "code": "12"} == last
+    assert {"n": 1.234, "late": date(2026, 1, 2), "code": 12} == last
 
 
 def test_a_wrong_size_and_escapes_do_not_damage_cells(save):
@@ -393,14 +394,14 @@ def test_a_workbook_that_cannot_be_read_completely_is_refused(save, monkeypatch)
 
 
 @pytest.mark.quick
-def test_a_zero_among_dates_prevents_sorting(tmp_path):
+def test_a_zero_among_dates_makes_a_column_undecided(tmp_path):
     workbook = openpyxl.Workbook()
     for value in ("day", 45000, 0):
         workbook.active.append([value])
     for cell in workbook.active["A"][1:]:
         cell.number_format = "yyyy-mm-dd"
     workbook.save(tmp_path / "days.xlsx")
-    with pytest.raises(BadQuery, match="'day' is read as text, because of '00:00:00'"):
+    with pytest.raises(BadQuery, match="'day' fits no single format"):
         columns(read(tmp_path / "days.xlsx").sort("day"))
 
 

@@ -75,7 +75,7 @@ def test_without_a_header_all_files_need_the_same_columns(put):
 
 def test_thousands_settles_ambiguous_numbers(put):
     path = put("a.csv", 'n,day\n"6,718",13.01.2026\n12,14.01.2026\n')
-    with pytest.raises(BadQuery, match="pass thousands=','"):
+    with pytest.raises(BadQuery, match="thousands= decides"):
         columns(read(path))
     days = [date(2026, 1, 13), date(2026, 1, 14)]
     assert {"n": [6718, 12], "day": days} == columns(read(path, thousands=","))
@@ -85,7 +85,8 @@ def test_thousands_settles_ambiguous_numbers(put):
 @pytest.mark.quick
 def test_a_number_that_contradicts_thousands_is_not_guessed(put, monkeypatch):
     path = put("a.csv", "n;m\n" + "1;1\n" * 5 + "1,234;1,234\n1,5;2\n")
-    assert "1,234" in columns(read(path, thousands=","))["n"]
+    with pytest.raises(BadQuery, match="'n' has values such as"):
+        columns(read(path, thousands=","))
     monkeypatch.setattr(csv_source, "SAMPLE_ROWS", 5)
     assert 1234 in columns(read(path, thousands=",").select("m"))["m"]
     with pytest.raises(Exception, match="'1,5' does not fit"):
@@ -94,7 +95,7 @@ def test_a_number_that_contradicts_thousands_is_not_guessed(put, monkeypatch):
 
 def test_null_values_apply_to_all_columns_and_rows(put, monkeypatch):
     path = put("a.csv", "n,name\n" + "1,a\n" * 5 + '2,NA\n - ,"-"\n-999,null\n')
-    with pytest.raises(BadQuery, match=r"pass null_values=\['-'\]"):
+    with pytest.raises(BadQuery, match=r"with null_values=\['-'\]"):
         columns(read(path).sort("n"))
     expected = {"n": [*[1] * 5, 2, None, None], "name": [*"aaaaa", None, None, "null"]}
     assert expected == columns(read(path, null_values=["NA", "-", "-999"]))

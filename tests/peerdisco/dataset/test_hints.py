@@ -76,14 +76,6 @@ def test_a_header_with_too_few_names_is_refused_with_advice(tmp_path):
     assert 3 == read(path, header=["a", "b", "c"], skip=1).count(runner="inline")
 
 
-@pytest.mark.quick
-def test_postal_codes_are_called_codes_whichever_rows_are_probed(tmp_path, monkeypatch):
-    monkeypatch.setattr("peerdisco.dataset.sources.csv.spellings.PROBES", 11)
-    (path := tmp_path / "a.csv").write_text("zip\n" + "10115\n0167\n" * 10)
-    with pytest.raises(BadQuery, match="'0167', which may be a code"):
-        read(path).sort("zip").collect(runner="inline")
-
-
 def test_a_date_is_not_parsed_again():
     days = from_items([{"day": date(2026, 3, 5)}])
     with pytest.raises(BadQuery, match="already a date"):

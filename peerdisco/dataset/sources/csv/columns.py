@@ -21,6 +21,8 @@ from peerdisco.dataset.sources.csv.spellings import (
     PATTERNS,
     POINT,
     TEXT,
+    TIME,
+    UNITS,
     InvalidIndexes,
     Spelling,
     find_invalid,
@@ -44,11 +46,9 @@ CODES = replace(format_from_regex("codes", _CODES), plain=_CODES)
 SIGNS = (CODES, NO_COMMA)
 
 _NUMBERS = tuple(family[mark] for mark in FLOATS for family in (INTEGERS, FLOATS))
-GUESSED = (ADDRESS, INTEGER, BOOLEAN, *ISO, *_NUMBERS, *PATTERNS, *SIGNS)
+GUESSED = (ADDRESS, INTEGER, BOOLEAN, *ISO, *_NUMBERS, *PATTERNS, TIME, *SIGNS)
 """The formats that type inference tries. The first match wins, unless it is ambiguous."""
 _WIDER = {
-    EMPTY: GUESSED,
-    ONLY_MISSING: GUESSED,
     INTEGER: (*_NUMBERS, NO_COMMA),
     INTEGERS[""]: (*_NUMBERS, NO_COMMA),
     INTEGERS[POINT]: (FLOATS[POINT],),
@@ -56,6 +56,13 @@ _WIDER = {
     FLOATS[""]: (FLOATS[POINT], FLOATS[COMMA], NO_COMMA),
     DIGITS[""]: (DIGITS[POINT], DIGITS[COMMA], NO_COMMA),
     **{micro: (nano,) for micro, nano in zip(ISO[1::2], ISO[2::2], strict=True)},
+}
+_SQL_TYPES = {
+    pa.int64(): "bigint",
+    pa.float64(): "double",
+    pa.bool_(): "boolean",
+    pa.date32(): "date",
+    TIME.kind: "time",
 }
 
 
@@ -71,8 +78,7 @@ class Column:
         may_round: Whether tasks check for numbers with more digits than a float can hold.
         keeps_type: Whether widening is forbidden, because the wider type cannot hold the sample.
         cause: A value that made the column a string or widened it, for use in messages.
-        is_doubtful: Whether the format is arbitrary, so that no result may depend on the column.
-        currency: A symbol that the numbers of a declared type may have.
+        currency: A currency sign that the numbers may have, or `%` if they are percentages.
     """
 
     name: str
@@ -83,7 +89,6 @@ class Column:
     may_round: bool = False
     keeps_type: bool = False
     cause: str = ""
-    is_doubtful: bool = False
     currency: str = ""
 
     @property
@@ -91,12 +96,21 @@ class Column:
         return self.spelling.kind if self.declared is None else self.declared
 
     @property
+    def entry(self) -> str:
+        """The entry of `schema=` that gives the column the type that it has now."""
+        if "%" in self.spelling.name:
+            return self.spelling.name
+        if types.is_timestamp(self.kind):
+            return "timestamptz" if self.kind.tz else "timestamp"
+        return _SQL_TYPES.get(self.kind, "varchar")
+
+    @property
     def is_unseen(self) -> bool:
-        return self.spelling in (EMPTY, ONLY_MISSING)
+        return self.spelling.name in (EMPTY.name, ONLY_MISSING.name)
 
     @property
     def wider(self) -> Sequence[Spelling]:
-        wider = _WIDER.get(self.spelling, ())
+        wider = GUESSED if self.is_unseen else _WIDER.get(self.spelling, ())
         if self.keeps_type:
             return [
                 spelling
@@ -133,16 +147,24 @@ class Column:
         return values, () if is_whole else find_invalid(trim_values(strings), values)
 
     def without_currency(self, strings: pa.Array) -> pa.Array:
+        """Return the numbers without their sign. A percentage becomes a fraction."""
         if not self.currency:
             return strings
+        if self.currency == "%":  # Dividing floats would round. A bare number becomes invalid.
+            marked = compute.binary_join_element_wise(trim_values(strings), "?", "")
+            return compute.replace_substring_regex(marked, r"\s?%\?$", "e-2")
         symbol = f"[{self.currency}]"
-        return compute.replace_substring_regex(strings, rf"^( *-?){symbol} ?| ?{symbol} *$", r"\1")
+        return compute.replace_substring_regex(
+            strings, rf"^( *[-+]?){symbol}\pZ?|\pZ?{symbol} *$", r"\1"
+        )
 
     def problem(self, text: str) -> str:
         """Return the error message for a value that does not fit this column's type."""
         kind = self.spelling.name if self.declared is None else self.declared
         if self.declared is not None and (self.spelling.mark or self.spelling in PATTERNS):
             kind = f"{kind}, spelled {self.spelling.name}"
+        if types.is_timestamp(self.kind) and not self.kind.tz:
+            kind = f"{kind} without a time zone"
         if self.is_widened and self.cause:
             kind = f"{kind} because of {self.cause!r}"
         return (
@@ -150,6 +172,13 @@ class Column:
             f"{kind}: correct it, or name another type in schema="
             + ("" if any(map(str.isdigit, text)) else ". For a missing value, pass null_values=")
         )
+
+
+def find_unit(values: pa.Array) -> str:
+    """Return the first currency or percent sign of some numbers. Any other will be invalid."""
+    pattern = rf"^[-+]?(?P<before>[{UNITS}])\pZ?[-.\d]|\d\pZ?(?P<after>[{UNITS}])$"
+    found = compute.extract_regex(values, pattern).drop_null()
+    return "".join(found[0].as_py().values()) if len(found) else ""
 
 
 def _convert_or_null(values: pa.Array, kind: pa.DataType) -> pa.Array:

@@ -4,8 +4,8 @@ The other modules of this package divide the work as follows:
 
 - `texts.py` splits a file into rows of strings.
 - `spellings.py` and `columns.py` parse the strings as typed values.
-- `types.py` infers the types, and `ambiguity.py` finds the doubts about them.
-- `totals.py` recognizes a total in the last row.
+- `types.py` infers the types, and `ambiguity.py` finds the undecided columns.
+- `totals.py` recognizes a total among the rows.
 - `tables.py` combines these parts into the reader that tasks run.
 
 *Exact CSV* is the dialect that peerdisco writes, in which quotes mark a value as a string.
@@ -23,6 +23,7 @@ from itertools import islice
 from typing import Any, BinaryIO
 
 import pyarrow as pa
+from pyarrow import compute
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
@@ -30,7 +31,7 @@ from peerdisco.client.warnings import warn
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.formats import PLAIN, TEXT_CHUNK, detect, identify_content, text_of
 from peerdisco.dataflow.reader_kinds import Dialect
-from peerdisco.dataflow.texts.csv_exact import is_marked, marked_name
+from peerdisco.dataflow.texts.csv_exact import is_marked
 from peerdisco.dataflow.texts.csv_parts import Layout
 from peerdisco.dataflow.texts.csv_rows import DELIMITERS, NEVER_CLOSED
 from peerdisco.dataflow.texts.decoding import encoding_of, origin_of, utf8
@@ -38,6 +39,7 @@ from peerdisco.dataflow.texts.lines import START_BYTES_MAX, seekable_text
 from peerdisco.dataflow.texts.streams import HEAD_BYTES
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.sources import decoding
+from peerdisco.dataset.sources.csv.ambiguity import classify_values
 from peerdisco.dataset.sources.csv.columns import Column
 from peerdisco.dataset.sources.csv.extent import Extent, mark_last_chunks
 from peerdisco.dataset.sources.csv.spellings import (
@@ -45,12 +47,13 @@ from peerdisco.dataset.sources.csv.spellings import (
     DIGITS,
     POINT,
     TEXT,
+    UNITS,
     format_from_name,
     sample_values,
 )
 from peerdisco.dataset.sources.csv.tables import csv_tables
 from peerdisco.dataset.sources.csv.texts import UNNAMED, BlockParser, build_header, number_columns
-from peerdisco.dataset.sources.csv.totals import TAIL_BYTES, check_last_lines
+from peerdisco.dataset.sources.csv.totals import TAIL_BYTES, check_last_lines, check_totals
 from peerdisco.dataset.sources.csv.types import ColumnSample, Guess, infer_columns
 from peerdisco.dataset.sources.declared import (
     Columns,
@@ -85,9 +88,9 @@ class Sample:
         dialect: The delimiter, and the number of lines above the header.
         is_whole: Whether the sample contains all rows of the file.
         quoted: The columns whose quotes mark them as strings, in a file that peerdisco wrote.
-        may_be_typed: Those of the `quoted` columns whose marks may be an accident.
         types: The column types that the file itself determines.
         header_line: The text of the header's first line.
+        total: The error message for a total among the sampled rows.
         footer_problem: Why the last rows may be no data. It is None if they were not read.
         has_merged_cells: Whether cells of the sheet span several rows.
         is_exact: Whether peerdisco has written the file, so that all its rows are data.
@@ -99,9 +102,9 @@ class Sample:
     is_whole: bool
     quoted: Collection[str]
     warnings: Sequence[str]
-    may_be_typed: Collection[str] = ()
     types: Mapping[str, pa.DataType] = field(default_factory=dict)
     header_line: str = ""
+    total: str = ""
     footer_problem: str | None = None
     has_merged_cells: bool = False
     is_exact: bool = False
@@ -166,8 +169,6 @@ def sampled_source(
     columns = _group_by_column(samples, chunked)
     warn_of_folders(source.name, files, columns)
     names = {name.lower(): name for name in columns} | {"": UNNAMED}
-    layouts = ((sample.file, sample.texts.column_names) for sample in samples if len(sample.texts))
-    renamed = doubt_renamed_columns(layouts, declared)
     is_lacking = lacks_columns((sample.texts.column_names for sample in samples), declared)
     stored = [pair for sample in samples for pair in sample.types.items()]
     declared = {names.get(name.lower(), name): kind for name, kind in (*stored, *declared.items())}
@@ -175,6 +176,7 @@ def sampled_source(
     kinds = {name: _parse_declared_type(name, kind) for name, kind in declared.items()}
     sampled = columns or dict.fromkeys(kinds, ColumnSample(()))
     guess, doubts = infer_columns(sampled, delimiter, kinds, warn, options.get("thousands"))
+    doubts = _doubt_renamed(samples, sampled, guess, declared, doubts)
     is_unchecked = any(sample.footer_problem is None for sample in samples)
     guess = replace(guess, doubts_total=footer is None and is_unchecked)
     may_widen = any(not (column.is_whole or name in kinds) for name, column in columns.items())
@@ -199,9 +201,32 @@ def sampled_source(
         is_from_csv=True,
         lacks_declared=is_lacking,
         selects=True,
-        doubts=doubts | {name: doubt.after(doubts.get(name)) for name, doubt in renamed.items()},
+        doubts=doubts,
+        valueless=[
+            name
+            for name, column in sampled.items()
+            if not (name in kinds or column.is_text or len(column.values))
+        ],
         sample_column=lambda name: examples.get(name, ()),
     )
+
+
+def _doubt_renamed(
+    samples: Sequence[Sample],
+    sampled: Mapping[str, ColumnSample],
+    guess: Guess,
+    declared: Columns,
+    doubts: Doubts,
+) -> Doubts:
+    """Add the doubts about columns that some files lack to those about the values."""
+    layouts = [(sample.file, sample.texts.column_names) for sample in samples if len(sample.texts)]
+    if not doubt_renamed_columns(layouts, declared):
+        return doubts
+    kinds = {
+        column.name.lower(): (classify_values(sampled[column.name].values), column.entry)
+        for column in guess.columns
+    }
+    return doubt_renamed_columns(layouts, declared, kinds) | dict(doubts)
 
 
 def _locate_table(samples: Sequence[Sample], files: Sequence[File], footer: int) -> dict[str, Any]:
@@ -217,14 +242,13 @@ def _locate_table(samples: Sequence[Sample], files: Sequence[File], footer: int)
 
 def _check_footers(samples: Sequence[Sample], footer: int | None) -> None:
     """Raise BadInput if a total would be read as data, or `footer` would skip data in its place."""
-    problem = next(filter(None, (sample.footer_problem for sample in samples)), "")
-    plain = next(
-        (sample.file for sample in samples if sample.footer_problem == "" and len(sample.texts)), ""
-    )
+    problems = {sample.file: sample.total or sample.footer_problem for sample in samples}
+    problem = next(filter(None, problems.values()), "")
+    plain = next((own.file for own in samples if problems[own.file] == "" and len(own.texts)), "")
     if problem and plain and footer != 0:
         raise DoubtfulRows(
-            f"{problem.rpartition('. Pass footer=')[0]}, but {plain} ends with data. Pass "
-            "footer=0, and remove such rows with filter"
+            f"{problem.partition('. Pass footer=')[0]}. Another footer= would drop data, because "
+            f"{plain} has no such row"
         )
     if problem and footer is None:
         raise DoubtfulRows(problem)
@@ -310,7 +334,6 @@ def _group_by_column(
                 sample.is_whole and sample.file not in chunked for sample, _ in occurrences
             ),
             is_text=any(name in sample.quoted for sample, name in occurrences),
-            may_be_typed=any(name in sample.may_be_typed for sample, name in occurrences),
         )
         for occurrences in by_name.values()
     }
@@ -334,6 +357,7 @@ def _read_sample(
     lines = io.TextIOWrapper(io.BytesIO(text.encode()), "utf-8", newline="")
     parser = BlockParser(name, lines, options.get("quoting"))
     parser.tells_quotes = True
+    parser.pads_rows = options.get("null_padding", False)
     if not parser.begin(skip, delimiter):
         return None
     header_line = next(islice(io.StringIO(text, newline=""), parser.passed, None), "").strip()
@@ -346,6 +370,7 @@ def _read_sample(
     if "header" in options and "skip" not in options:
         _check_given_names(name, fields, header_line, parser.delimiter)
     header = build_header(fields)
+    parser.header_row = () if "header" in options else fields
     rows_max = count_sample_rows(count)
     tables = [pa.schema(dict.fromkeys(header.names, "string")).empty_table()]
     quoted = set[str]()
@@ -356,29 +381,41 @@ def _read_sample(
         tables.append(block.texts[: bisect(block.lines, ends[0]) if ends else None])
         quoted.update(block.quoted)
     texts = pa.concat_tables(tables)
-    is_whole = not is_cut and len(texts) <= rows_max
-    texts = texts[:rows_max]
     while texts.num_columns > header.least and texts.columns[-1].null_count == len(texts):
         texts = texts.remove_column(texts.num_columns - 1)
     if "null_values" in options:
         texts = options["null_values"].apply(texts)
+    if parser.is_output:
+        quoted.update(name for name in texts.column_names if _has_written_strings(texts[name]))
+    total = ""
     footer_problem: str | None = ""
-    if not parser.is_output and (is_cut or len(texts) + footer > 1):
+    if not parser.is_output and options.get("footer") is None:
+        prefers_commas = parser.delimiter == ";" or options.get("thousands") == "."
+        total = check_totals(name, texts, prefers_commas=prefers_commas, is_whole=not is_cut)
+    if not parser.is_output and (is_cut or footer):
         end = _read_end(content, encoding) if is_cut else text
         footer_problem = _check_end(name, end, parser.delimiter)
-    marked = "" if is_part(name.rpartition("/")[2]) else marked_name(text)
     return Sample(
         file=name,
         dialect=(parser.delimiter, skip),
-        texts=texts,
-        is_whole=is_whole,
+        texts=texts[:rows_max],
+        is_whole=not is_cut and len(texts) <= rows_max,
         quoted=quoted,
         warnings=warnings,
-        may_be_typed=quoted if quoted == {marked} else (),
         header_line=header_line,
+        total=total,
         footer_problem=footer_problem,
         is_exact=parser.is_output,
     )
+
+
+def _has_written_strings(column: pa.ChunkedArray) -> bool:
+    """Return True if a column of exact CSV has units or words beside digits, as only strings do.
+
+    Files from before 0.12.0 have no quotes around amounts, and around some dates.
+    """
+    pattern = rf"[{UNITS}(]|\pL{{3}}.*\d|\d.*\pL{{3}}"
+    return bool(compute.any(compute.match_substring_regex(column, pattern)).as_py())
 
 
 def _check_given_names(file: str, names: Sequence[str], first_line: str, delimiter: str) -> None:
@@ -435,7 +472,7 @@ def detect_dialect(
     delimiter = options.get("delimiter")
     skip = options.get("skip")
     if is_part(name.rpartition("/")[2]) or (
-        options.keys() <= {"null_values", "footer"} and is_marked(text)
+        options.keys() <= {"null_values", "null_padding", "footer"} and is_marked(text)
     ):
         return ",", 0
     if delimiter is None or skip is None:

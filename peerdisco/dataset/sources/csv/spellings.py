@@ -13,9 +13,10 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from datetime import UTC, date, datetime, timedelta
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from functools import lru_cache, partial
+from itertools import permutations
 from typing import Any
 
 import pyarrow as pa
@@ -29,7 +30,8 @@ POINT = "1,234.5"
 COMMA = "1.234,5"
 """The names of the number formats with a decimal point and a decimal comma in `schema=`."""
 MARKS_BY_THOUSANDS = {",": POINT, ".": COMMA}
-CURRENCIES = "$€£¥"
+UNITS = "$€£¥%"
+"""The signs of amounts and percentages."""
 SHEET = ""
 """Stands for the delimiter of an Excel sheet."""
 DOUBTFUL_DELIMITERS = (";", SHEET)
@@ -274,6 +276,11 @@ _DAYS = (
     *("%d %b %Y", "%d-%b-%Y", "%b %d, %Y"),
 )
 _TIMES = ("", " %H:%M", " %H:%M:%S", " %H:%M:%S.%f", " %I:%M %p", " %I:%M:%S %p")
+_MONTH = re.compile(
+    r"\b(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)"
+    r"(uary|ruary|ch|il|e|y|ust|t|tember|ober|ember)?\b(\.(?= ))?",
+    re.IGNORECASE,
+)
 _strptime = lru_cache(DATES_MAX)(datetime.strptime)
 
 
@@ -286,6 +293,7 @@ def _iso_moment(unit: str, has_zone: bool, text: str) -> int:
 
     The result is an integer because `datetime` cannot represent nanoseconds.
     """
+    text = text.removesuffix(" UTC") + "Z" if text.endswith(" UTC") else text
     parts = _MOMENT.fullmatch(text)
     if not parts:
         raise ValueError(text)
@@ -305,8 +313,8 @@ def _by_pattern(pattern: str, has_time: bool, text: str) -> date:
     except ValueError:
         if "%b" not in pattern:
             raise
-        # "May" is both a short and a full month name.
-        timestamp = _strptime(text, pattern.replace("%b", "%B"))
+        # Months may be written in full, or shortened in several ways.
+        timestamp = _strptime(_MONTH.sub(r"\1", text), pattern)
     return timestamp if has_time else timestamp.date()
 
 
@@ -345,7 +353,45 @@ ISO = (
         for unit, digits in _DIGITS_OF.items()
     ),
 )
-PATTERNS = tuple(_guessed_pattern(day + time) for day in _DAYS for time in _TIMES)
+PATTERNS = tuple(_guessed_pattern(day + clock) for day in _DAYS for clock in _TIMES)
+_DIRECTIVES = {
+    r"((?<=:\d\d)|(?<=:\d\d )|(?<=\.\d{3})|(?<=\.\d{6}))[-+]\d\d:?\d\d\b|(?<=\d)Z$": "%z",
+    r"\d\d?:\d\d:\d\d(?=.*[AP]M)": "%I:%M:%S",
+    r"\d\d?:\d\d(?=.*[AP]M)": "%I:%M",
+    r"\d\d?:\d\d:\d\d": "%H:%M:%S",
+    r"\d\d?:\d\d": "%H:%M",
+    r"(?<=%S)\.\d+": ".%f",
+    r"(?<![a-z%])[AP]M\b|(?<=%[MS])[AP]M\b": "%p",
+    r"\b(mon|tue|wed|thu|fri|sat|sun)\b": "%a",
+    r"\b(mon|tues|wednes|thurs|fri|satur|sun)day\b": "%A",
+    _MONTH.pattern: "%b",
+    r"\d{4}": "%Y",
+}
+"""The parts of a date whose `strptime` directive is clear, in the order in which they are found."""
+
+
+def derive_patterns(example: str) -> list[Spelling]:
+    """Return the usual `strptime` formats that have the shape of a date.
+
+    There are none if the date has a word, such as the name of a zone, whose meaning would be lost.
+    """
+    template = example.replace("%", "%%")
+    for pattern, directive in _DIRECTIVES.items():
+        template = re.sub(pattern, directive, template, flags=re.IGNORECASE)
+    known = template.replace("%b", "%m").replace("%Y", "%y")
+    missing = [directive for directive in ("%d", "%m", "%y") if directive not in known]
+    parts = re.split(r"\d+", template)
+    has_word = re.search(r"[^\W\dT]", re.sub("%.|GMT$|UTC$", "", template))
+    directives = re.findall("%.", template)
+    if has_word or len(parts) != len(missing) + 1 or len(set(directives)) < len(directives):
+        return []
+    spellings = []
+    for order in permutations(missing):
+        is_usual = "%y" not in order or order[-1] == "%y" or order == ("%y", "%m", "%d")
+        pattern = "".join(map("".join, zip(parts, (*order, ""), strict=True)))
+        if is_usual and not re.match(r"%Y.%d", pattern):
+            spellings.append(_pattern(pattern))
+    return spellings
 
 
 def _clock(text: str) -> str:
@@ -357,6 +403,14 @@ def _clock(text: str) -> str:
     return text.replace(",", ".")
 
 
+def _time_of_day(text: str) -> time:
+    clock = _clock(text)
+    if not re.fullmatch(r"([01]?\d|2[0-3]):\d\d(:\d\d(\.\d{1,6}0*)?)?", clock, re.ASCII):
+        raise ValueError(text)
+    return time.fromisoformat(clock if clock[2] == ":" else f"0{clock}")
+
+
+TIME = Spelling("time", pa.time64("us"), _time_of_day)
 CLOCK = Spelling("time of day", pa.string(), _clock, r"[\d:.]+")
 """The format for columns that are declared as a time of day. It only normalizes the string."""
 

@@ -44,6 +44,7 @@ def csv_tables(
     columns: Sequence[str] | None,
     null_values: NullValues | None = None,
     extent: Extent | None = None,
+    null_padding: bool = False,
     **dialect: Any,
 ) -> Iterator[pa.RecordBatch]:
     """Read a CSV file as typed Arrow batches with the given columns, or all if that is None.
@@ -56,6 +57,8 @@ def csv_tables(
     parser, fields = opened_table(BlockParser, fd, url, **dialect)
     if not fields:
         return
+    parser.pads_rows = null_padding
+    parser.header_row = fields if "header" not in dialect else ()
     reader = TableReader(url, build_header(fields), guess, columns)
     parser.tells_quotes = any(column.is_unseen for column in reader.checked)
     names = [column.name for column in reader.checked] or reader.header.names[:1]
@@ -66,7 +69,7 @@ def csv_tables(
     if guess.doubts_total and not parser.is_output:
         file = without_range(origin_of(url)[0])
         end = parser.tail.decode(errors="replace")
-        if problem := check_last_lines(file, end, parser.delimiter, is_end=file == url):
+        if problem := check_last_lines(file, end, parser.delimiter):
             raise BadRow(problem)
 
 
@@ -104,11 +107,7 @@ class TableReader:
         wanted = names if columns is None else frozenset(columns)
         self._wanted = [column.name for column in present if column.name in wanted]
         # If bad records are skipped, check all columns, so that every query skips the same rows.
-        self.checked = [
-            column
-            for column in present
-            if column.name in wanted or (self._watcher and not column.is_doubtful)
-        ]
+        self.checked = [column for column in present if column.name in wanted or self._watcher]
         self.reads_all = len(self._wanted) == len(present)
 
     def read(self, blocks: Iterator[Block], *, is_exact: bool = False) -> Iterator[pa.RecordBatch]:
@@ -123,7 +122,6 @@ class TableReader:
             without_range(self._file),
             guess.delimiter,
             warn_in_task,
-            guess.ordered,
             is_mark_declared=guess.is_mark_declared,
             is_start=not origin_of(self._url)[1] and without_range(self._url) == self._url,
         )
@@ -135,6 +133,7 @@ class TableReader:
                 for column in self.checked:
                     strings = block.texts[column.name].combine_chunks()
                     values[column.name], invalid[column] = column.read(strings)
+                    strings = column.without_currency(strings)
                     if self._may_widen and column.wider:
                         is_text = column.name in block.quoted
                         inference.add(column, strings, invalid[column], is_text=is_text)

@@ -26,8 +26,11 @@ BLOCK_BYTES = 2 << 20
 UNNAMED = "unnamed"
 """The name for a file's only nameless column, which is typically a pandas index."""
 
+_SHORT = "; to keep such rows with nulls at their end, pass null_padding=True. Otherwise"
+_AROUND_NAME = '\N{ZERO WIDTH NO-BREAK SPACE}" '
+"""What may surround a name in a repeated header, which can even have a byte order mark."""
 _RAGGED = (
-    "; correct the row, or set such rows aside with max_bad_records=. If the header is further "
+    " correct the row, or set such rows aside with max_bad_records=. If the header is further "
     "down, pass the number of lines above it as skip=; if it lacks names, pass header=[...]"
 )
 
@@ -92,13 +95,20 @@ class Block(NamedTuple):
 
 
 class BlockParser(TableParser):
-    """A CSV parser that uses Arrow for whole blocks, and returns bad rows instead of raising."""
+    """A CSV parser that uses Arrow for whole blocks, and returns bad rows instead of raising.
+
+    Attributes:
+        pads_rows: Whether a row with too few fields is completed with nulls.
+        header_row: The fields of the file's own header. A later row that equals them is skipped.
+    """
 
     def __init__(self, name: str, text: io.TextIOWrapper, quoting: bool | None) -> None:
         self._lines = _Lines(text.detach().read1)  # type: ignore[attr-defined]  # it is buffered
         super().__init__(name, self._lines, quoting)
         self._bad_rows: list[BadRecord] = []
         self.tells_quotes = False
+        self.pads_rows = False
+        self.header_row: Sequence[str] = ()
         self.tail = b""
         """The end of the text that `blocks` has read."""
 
@@ -151,7 +161,9 @@ class BlockParser(TableParser):
         lines: list[int] = []
         quoted: set[str] = set()
         for fields in self.rows():
-            if len(fields) < header.least or any(fields[width:]):
+            if self._repeats_header(fields):
+                continue
+            if (len(fields) < header.least and not self.pads_rows) or any(fields[width:]):
                 self._set_ragged_aside(fields, names[: header.least])
                 continue
             row = [field or None for field in fields] + [None] * (width - len(fields))
@@ -170,6 +182,13 @@ class BlockParser(TableParser):
         self._bad_rows = []
         return Block(pa.table(columns), lines, bad, quoted)
 
+    def _repeats_header(self, fields: Sequence[str]) -> bool:
+        names = self.header_row
+        if not 1 < len(names) == len(fields) or fields[1].strip() != names[1]:
+            return False
+        is_equal = [field.strip(_AROUND_NAME) for field in fields] == list(names)
+        return is_equal and (not self.is_output or is_marked("".join(self._row_lines)))
+
     def _lines_until(self, end: int) -> Iterator[str]:
         """Yield lines up to line number `end`, and beyond it to finish a multi-line row."""
         yielded = self.passed
@@ -181,7 +200,8 @@ class BlockParser(TableParser):
         while len(fields) > len(names) and not fields[-1]:
             fields.pop()
         problem = f"the row has {len(fields)} fields, but there are {len(names)} columns"
-        advice = "" if self.watcher else _RAGGED
+        remedy = (_SHORT if len(fields) < len(names) else ";") + _RAGGED
+        advice = "" if self.watcher else remedy
         self._set_aside(problem + advice, "".join(self._row_lines), self._joined(names))
 
     def _has_exact_quotes(self) -> bool:
@@ -225,7 +245,10 @@ class BlockParser(TableParser):
         positions = [str(index) for index in range(len(next(self.parser(first_row))))]
         chosen = [str(header.names.index(name)) for name in wanted]
         beyond = positions[len(header.names) :]
-        kinds = dict.fromkeys(["0", *chosen, *beyond], pa.string())
+        # The column of the longest name is parsed only if a row may repeat the header.
+        name = max(self.header_row[1:], key=len, default="")
+        named = [str(self.header_row.index(name, 1))] if name and name.encode() in data else []
+        kinds = dict.fromkeys(["0", *chosen, *named, *beyond], pa.string())
         if len(positions) < max(1, header.least):
             return None
         try:
@@ -250,6 +273,9 @@ class BlockParser(TableParser):
         except pa.ArrowInvalid:
             return None
         is_ragged = any(table[index].null_count < len(table) for index in beyond)
+        is_name = (compute.equal(compute.utf8_trim(table[index], " "), name) for index in named)
+        if any(compute.any(mask).as_py() for mask in is_name):
+            return None
         if is_ragged or (not self.is_output and self._may_have_blank_row(table, data)):
             return None
         return pa.Table.from_arrays([table[index] for index in chosen], list(wanted))

@@ -3,14 +3,14 @@
 For example, a column whose sample contains only `1` and `2` is read as integers. If a task then
 finds `2.5`, it reports the formats that accept that value, and the stage runs again with floats.
 
-Inference never chooses between two interpretations of the same value, such as `01/02/2026`. It
-returns a doubt, which stops the queries that depend on the column. `ambiguity.py` finds the doubts.
+Inference never chooses between two interpretations of the same value, such as `01/02/2026`. Such a
+column is undecided, which stops the queries that need it. `ambiguity.py` has the rules for that.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import accumulate
@@ -20,11 +20,13 @@ from pyarrow import compute, types
 
 from peerdisco.dataflow.columns.json_types import JSON
 from peerdisco.dataset.sources.csv.ambiguity import (
+    MARKERS_MAX,
+    classify_values,
     doubt_format,
     doubt_numbers,
-    doubt_order,
-    find_untyped_value,
-    is_list,
+    doubt_readings,
+    doubt_text,
+    find_cause,
     type_prefix,
     warning_for_rounding,
 )
@@ -37,13 +39,13 @@ from peerdisco.dataset.sources.csv.columns import (
     ONLY_MISSING,
     SIGNS,
     Column,
+    find_unit,
 )
 from peerdisco.dataset.sources.csv.spellings import (
     ADDRESS,
     BOOLEAN,
     CLOCK,
     COMMA,
-    CURRENCIES,
     DIGITS,
     DOUBTFUL_DELIMITERS,
     FLOATS,
@@ -54,20 +56,20 @@ from peerdisco.dataset.sources.csv.spellings import (
     PATTERNS,
     POINT,
     TEXT,
+    TIME,
     InvalidIndexes,
     Spelling,
     best_formats,
+    derive_patterns,
     distinct_values,
     sample_values,
 )
-from peerdisco.dataset.sources.doubts import Doubt
+from peerdisco.dataset.sources.doubts import Doubt, Doubts, describe_doubts
 from peerdisco.dataset.tables.schemas import unify_schemas
 from peerdisco.errors import BadQuery
 
 SHOWN_MAX = 100
 """The maximum length of a value that is quoted in a message."""
-MARKERS_MAX = 5
-"""With no more distinct strings than this, a sample may hold only markers for missing numbers."""
 CAUSES_BYTES = 300
 CAUSES_TASKS = 1000
 """Limits on the example values for messages: bytes per task, and the number of reporting tasks."""
@@ -85,7 +87,6 @@ class Guess:
     Attributes:
         mark: POINT or COMMA, if all columns with a decimal separator use the same one.
         is_mark_declared: Whether `mark` comes from `thousands=`, so that no column may differ.
-        ordered: The lowercase names of the columns whose order affects the query's result.
         doubts_total: Whether tasks must look for a total, since `read` has not seen every end.
     """
 
@@ -93,7 +94,6 @@ class Guess:
     delimiter: str
     mark: str = ""
     is_mark_declared: bool = False
-    ordered: tuple[str, ...] = ()
     doubts_total: bool = False
 
     @property
@@ -113,6 +113,24 @@ class Guess:
     def unseen(self) -> frozenset[str]:
         """The columns that had no sampled value, and are provisionally typed as strings."""
         return frozenset(column.name for column in self.columns if column.is_unseen)
+
+    def with_types(self, kinds: Mapping[str, pa.DataType], valueless: Collection[str]) -> Guess:
+        """Return the formats with other types for some columns.
+
+        A column without sampled values still takes the type of any later values.
+        """
+
+        def retype(column: Column) -> Column:
+            kind = kinds.get(column.name)
+            if kind is None:
+                return column
+            if kind == TEXT.kind:
+                return Column(column.name, TEXT)
+            if column.name in valueless:
+                return Column(column.name, replace(EMPTY, kind=kind))
+            return Column(column.name, TEXT, kind)
+
+        return replace(self, columns=tuple(map(retype, self.columns)))
 
     def revised(self, findings: Sequence[bytes]) -> pa.Schema:
         """Return the schema after applying the type updates that tasks have reported."""
@@ -192,16 +210,10 @@ class Guess:
         if len(options) <= 1:
             choice = readings[options[0]] if options else first
             return _WITH_POINT.get(choice, choice) if self.has_usual_points else choice
-        remedies = " or ".join(
-            f"schema={ {name: type_prefix(declared) + option} }" for option in options
-        )
-        if first.mark:
-            remedies += ". For all columns at once, pass thousands=',' or thousands='.'"
-        shown = f", as in {example!r}" if example else ""
-        problem = f"the column {name!r} can be read in two ways{shown}: pass {remedies}"
+        doubt = doubt_readings(name, example, [type_prefix(declared) + each for each in options])
         if doubts is None:
-            raise BadQuery(problem)
-        doubts[name.lower()] = Doubt(problem)
+            raise BadQuery(describe_doubts([doubt]))
+        doubts[name.lower()] = doubt
         return readings[options[0]]
 
     @property
@@ -221,19 +233,21 @@ class ColumnSample:
         files: The name of each file, and the strings sampled from it.
         is_whole: Whether the sample contains all values of the column.
         is_text: Whether quotes mark the column as strings, in a file that peerdisco wrote.
-        may_be_typed: Whether those marks may be an accident, as in text cells of a workbook.
     """
 
     files: Sequence[tuple[str, pa.Array]]
     is_whole: bool = True
     is_text: bool = False
-    may_be_typed: bool = False
 
     @cached_property
     def texts(self) -> pa.Array:
         return pa.chunked_array(
             [strings for _, strings in self.files], pa.string()
         ).combine_chunks()
+
+    @cached_property
+    def values(self) -> pa.Array:
+        return distinct_values(self.texts)
 
 
 def infer_columns(
@@ -242,16 +256,17 @@ def infer_columns(
     declared: Mapping[str, Column | pa.DataType],
     warn: Callable[[str], None],
     thousands: str | None = None,
-) -> tuple[Guess, dict[str, Doubt]]:
+) -> tuple[Guess, Doubts]:
     """Infer the format of each CSV column from a sample, and return the doubts that remain."""
     columns = {name: Column(name, TEXT) for name in sample}
     values = {
-        name: distinct_values(sampled.texts)
+        name: sampled.values
         for name, sampled in sample.items()
         if name in declared or not sampled.is_text
         if declared.get(name) != TEXT.kind
     }
-    fitting = {name: _matching_formats(strings, delimiter) for name, strings in values.items()}
+    units = {name: find_unit(strings) for name, strings in values.items()}
+    fitting = {name: _matching_formats(strings, units[name]) for name, strings in values.items()}
     # An unambiguous column suggests the decimal separator of the others.
     shown = [{spelling.mark for spelling in spellings} - {""} for spellings in fitting.values()]
     marks = {mark for column_marks in shown if len(column_marks) == 1 for mark in column_marks}
@@ -262,66 +277,64 @@ def infer_columns(
     doubts: dict[str, Doubt] = {}
     for name, strings in values.items():
         kind = declared.get(name)
+        column = Column(name, TEXT, currency=units[name])
         if isinstance(kind, Column):
-            is_numeric = bool(kind.spelling.mark)
-            columns[name] = replace(kind, currency=_find_currency(strings) if is_numeric else "")
+            columns[name] = replace(kind, currency=units[name] if kind.spelling.mark else "")
             continue
         if kind is not None:
-            column = _declare_column(guess, name, kind, strings, doubts)
+            column = _declare_column(guess, replace(column, declared=kind), strings, doubts)
         elif len(strings):
             spelling = guess.choose_format(name, fitting[name], _example(strings), None, doubts)
-            column = Column(name, spelling)
+            column = replace(column, spelling=spelling, currency=units[name] * (spelling != TEXT))
         else:
             column = Column(name, _without_values(sample[name]) if has_rows else NO_ROWS)
-        column, doubt = _examine(guess, column, sample[name], doubts.get(name.lower()))
-        may_round = kind is None and not doubt and types.is_floating(column.spelling.kind)
-        if may_round and (warning := warning_for_rounding(column, strings.to_pylist())):
+        if doubt := doubts.get(name.lower()) or _examine(guess, column, sample[name]):
+            doubts[name.lower()] = doubt
+            continue
+        numbers = column.without_currency(strings)
+        may_round = kind is None and types.is_floating(column.spelling.kind)
+        if may_round and (warning := warning_for_rounding(column, numbers.to_pylist())):
             warn(warning)
             may_round = False
-        if doubt:
-            doubts[name.lower()] = doubt
-        is_watched = not doubt and _needs_later_checks(column, sample[name])
+        is_watched = _needs_later_checks(column, sample[name])
         columns[name] = replace(
             column,
             is_watched=is_watched,
             may_round=may_round,
-            keeps_type=_outgrows_wider(column, strings),
-            cause=find_untyped_value(strings)[:SHOWN_MAX]
-            if is_watched and column.spelling == TEXT
-            else "",
-            is_doubtful=bool(doubt and not doubt.is_about_order),
+            keeps_type=_outgrows_wider(column, numbers),
+            cause=find_cause(strings)[:SHOWN_MAX] if is_watched and column.spelling == TEXT else "",
         )
-    for name, sampled in sample.items():
-        is_checked = sampled.may_be_typed and name not in declared
-        if is_checked and (problem := doubt_order(columns[name], sampled.texts)):
-            doubts[name.lower()] = Doubt(problem, is_about_order=True)
     return replace(guess, columns=tuple(columns.values())), doubts
 
 
-def _examine(
-    guess: Guess, column: Column, sampled: ColumnSample, known: Doubt | None
-) -> tuple[Column, Doubt | None]:
-    """Return a column with any doubt about it. Values that may be lists or codes stay text."""
-    if known or (guess.is_mark_declared and column.spelling.mark):
-        return column, known
+def _examine(guess: Guess, column: Column, sampled: ColumnSample) -> Doubt | None:
+    """Return why a column is undecided in spite of the format that was chosen for it."""
+    if column.spelling == ADDRESS or (guess.is_mark_declared and column.spelling.mark):
+        return None
     if column.spelling == TEXT:
-        problem = doubt_order(column, sampled.texts) if column.declared is None else ""
-        return column, Doubt(problem, is_about_order=True) if problem else None
+        return doubt_text(column.name, sampled.values) if column.declared is None else None
     for file, strings in sampled.files:
-        if problem := doubt_format(column, column.without_currency(strings), guess.delimiter):
-            return column, Doubt(f"{file}: {problem}")
-    if problem := doubt_numbers(column, sampled.texts, guess.delimiter):
-        return Column(column.name, TEXT), Doubt(problem, is_about_order=True)
-    return column, None
+        if doubt := doubt_format(column, column.without_currency(strings), guess.delimiter):
+            return replace(doubt, reason=f"in {file} {doubt.reason}")
+    return doubt_numbers(column, sampled.values, guess.delimiter)
 
 
-def _matching_formats(values: pa.Array, delimiter: str) -> list[Spelling]:
-    if not len(values) or (delimiter != ";" and is_list(values)):
+def _matching_formats(values: pa.Array, unit: str) -> list[Spelling]:
+    if not len(values):
         return []
-    for plain in (ADDRESS, INTEGER, BOOLEAN, *ISO):
+    if unit:
+        numbers = Column("", TEXT, currency=unit).without_currency(values)
+        candidates = (INTEGER, *Column("", INTEGER).wider)
+        return [spelling for spelling in candidates if spelling.fits_all(numbers)]
+    for plain in (ADDRESS, INTEGER, BOOLEAN, *ISO, TIME):
         if plain.fits_all(values):
             return [plain]
-    return [spelling for spelling in GUESSED if spelling.fits_all(values)]
+    fitting = [spelling for spelling in GUESSED if spelling.fits_all(values)]
+    if set(fitting) <= set(SIGNS) and classify_values(values) == "time":
+        derived = [each for each in derive_patterns(values[0].as_py()) if each.fits_all(values)]
+        # Two digits of a year do not tell the century.
+        return derived if len(derived) == 1 and "%Y" in derived[0].name else []
+    return fitting
 
 
 def _outgrows_wider(column: Column, values: pa.Array) -> bool:
@@ -349,47 +362,44 @@ def _without_values(sampled: ColumnSample) -> Spelling:
 
 
 def _declare_column(
-    guess: Guess, name: str, kind: pa.DataType, values: pa.Array, doubts: dict[str, Doubt]
+    guess: Guess, column: Column, values: pa.Array, doubts: dict[str, Doubt]
 ) -> Column:
     """Return a column of a declared type, with the format that parses the most values."""
-    column = Column(name, TEXT, kind)
+    kind = column.kind
     fitting: list[Spelling] = []
     if types.is_integer(kind) or types.is_floating(kind) or types.is_decimal(kind):
-        column = replace(column, currency=_find_currency(values))
-        values = distinct_values(column.without_currency(values))
+        numbers = distinct_values(column.without_currency(values))
         marks = ("", guess.mark) if guess.is_mark_declared else DIGITS
-        fitting = best_formats([DIGITS[mark] for mark in marks], values) or [DIGITS[""]]
-        fitting += [NO_COMMA] if NO_COMMA.fits_all(values) else []
-    elif types.is_date(kind) or types.is_timestamp(kind):
-        fitting = best_formats((*ISO, *PATTERNS), values)
+        fitting = best_formats([DIGITS[mark] for mark in marks], numbers) or [DIGITS[""]]
+        fitting += [NO_COMMA] if NO_COMMA.fits_all(numbers) else []
+    else:
+        column = replace(column, currency="")
+    if types.is_date(kind) or types.is_timestamp(kind):
+        # These formats would hide a time's own zone from the conversion to a type without one.
+        formats = ISO if getattr(kind, "tz", None) else ISO[:3]
+        fitting = best_formats((*formats, *PATTERNS), values)
     elif types.is_time(kind):
         fitting = [CLOCK]
     elif kind == JSON:
         fitting = [JSON_TEXT]
-    spelling = guess.choose_format(name, fitting, _example(values), kind, doubts)
+    spelling = guess.choose_format(column.name, fitting, _example(values), kind, doubts)
     return replace(column, spelling=spelling)
 
 
-def _find_currency(values: pa.Array) -> str:
-    """Return the first currency symbol among some values. Any other symbol will be invalid."""
-    symbols = (symbol for text in sample_values(values) for symbol in CURRENCIES if symbol in text)
-    return next(symbols, "")
-
-
 def _needs_later_checks(column: Column, sampled: ColumnSample) -> bool:
-    """Return True if tasks should check the column's remaining rows for ambiguous values.
+    """Return True if the rows after the sample could easily make a column undecided.
 
-    This applies to strings that may be markers such as `-`, and to formats that some file's
-    sample did not confirm.
+    This applies to a few strings, which may be markers such as `-`, and to formats that some
+    file's sample did not confirm.
     """
+    if sampled.is_whole:
+        return False
     if column.spelling.mark or column.spelling in PATTERNS:
         is_plain = (INTEGER.fits_all(distinct_values(strings)) for _, strings in sampled.files)
-        return not sampled.is_whole and len(sampled.files) > 1 and any(is_plain)
-    if column.spelling != TEXT or column.declared is not None:
-        return False
-    values = distinct_values(sampled.texts)
-    has_digits = any(character.isdigit() for text in sample_values(values) for character in text)
-    return not sampled.is_whole and len(values) <= MARKERS_MAX and not has_digits
+        return len(sampled.files) > 1 and any(is_plain)
+    return (
+        column.spelling == TEXT and column.declared is None and len(sampled.values) <= MARKERS_MAX
+    )
 
 
 class TypeInference:
@@ -424,7 +434,7 @@ class TypeInference:
                 self._fitting[column.name] = remaining
                 if len(remaining) < len(fitting) or column.name not in self._causes:
                     has_type = any(spelling not in SIGNS for spelling in remaining)
-                    cause = _example(values) if has_type else find_untyped_value(values)
+                    cause = _example(values) if has_type else find_cause(values)
                     self._causes[column.name] = cause[:SHOWN_MAX]
 
     def findings(self, task: int) -> Iterator[bytes]:

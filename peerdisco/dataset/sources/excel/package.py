@@ -95,10 +95,11 @@ class Package:
             style = next(entry.iterfind(".//{*}xf"), entry)  # It may be one of several variants.
             yield codes.get(int(style.get("numFmtId") or 0), "")
 
-    def is_from_openpyxl(self) -> bool:
+    def is_from(self, program: str) -> bool:
+        """Return True if the workbook's properties contain a lowercase text."""
         for part in self.parts.keys() & {"docprops/app.xml", "docprops/core.xml"}:
             with self._open(part) as properties:
-                if b"openpyxl" in properties.read(PROPERTIES_BYTES_MAX).lower():
+                if program.encode() in properties.read(PROPERTIES_BYTES_MAX).lower():
                     return True
         return False
 

@@ -85,6 +85,8 @@ class Sheet:
         # Without a header, an empty first column cannot be told from a margin, so it stays.
         extent = range(min(filled) if header else 0, max(filled) + 1)
         fields = _list_fields(next(self.rows), extent) if header else number_columns(len(extent))
+        if header and len(rows[0].cells) > 1:
+            self.rows = (row for row in self.rows if row.cells != rows[0].cells)
         whole = build_header([field.strip() for field in fields])
         self.positions = _choose_columns(extent, filled)
         indexes = [position - extent.start for position in self.positions]
@@ -97,17 +99,20 @@ class Sheet:
         return rows
 
 
-def check_footer(file: str, rows: Sequence[Row], positions: Sequence[int]) -> str:
-    """Return an error message if a sheet's rows end with a total or a note, or else ""."""
-    if len(rows) <= 1:
+def check_footer(file: str, rows: Sequence[Row], sheet: Sheet, *, has_label: bool = True) -> str:
+    """Return an error message if a sheet's rows end with a note, or else "".
+
+    With `has_label`, a last row with the label of a total counts too.
+    """
+    if len(rows) <= 1 or sheet.book.is_output:
         return ""
     rows = rows[-TAIL_ROWS:]
-    fields = [_list_fields(row, positions) for row in rows]
+    fields = [_list_fields(row, sheet.positions) for row in rows]
     notes = len(list(takewhile(_is_note, reversed(rows))))
     above = rows[: len(rows) - notes]
     is_full = 2 * sum(len(row.cells) > 2 for row in above) > len(above)
     is_distinct = is_full and not any(len(row.cells) == 1 for row in above)
-    if problem := check_last_rows(file, fields):
+    if has_label and (problem := check_last_rows(file, fields)):
         return problem
     if notes and is_distinct:
         return describe_footer(file, [_join_cells(rows[-notes])], notes, "a note")

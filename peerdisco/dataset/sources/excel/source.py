@@ -1,7 +1,7 @@
 """Client-side detection of the header and column types of Excel sheets, from a sample.
 
 Cells become strings, so that the CSV modules find title rows, infer types and report bad values.
-Unlike a CSV field, a cell says whether it contains text, and a column of such cells stays text.
+In a workbook that `write` has made, a column of text cells stays text, like a quoted CSV field.
 
 - `workbooks.py` reads the cells through the libraries, and `cells.py` interprets number formats.
 - `package.py` finds the parts of an `.xlsx` archive.
@@ -36,6 +36,7 @@ from peerdisco.dataset.sources.csv.spellings import (
     SHEET,
 )
 from peerdisco.dataset.sources.csv.texts import number_columns
+from peerdisco.dataset.sources.csv.totals import check_totals
 from peerdisco.dataset.sources.declared import Columns
 from peerdisco.dataset.sources.excel.cells import Kind
 from peerdisco.dataset.sources.excel.sheets import Sheet, check_footer
@@ -118,7 +119,9 @@ def _sample_sheet(sheet: Sheet, name: str, count: int, options: Mapping[str, Any
     rows_max = count_sample_rows(count, SAMPLE_CELLS // len(header.names))
     rows = list(islice(sheet.rows, rows_max))
     is_whole = next(sheet.rows, None) is None
-    footer_problem = check_footer(name, rows, sheet.positions) if is_whole else None
+    footer_problem = None
+    if is_whole or sheet.book.is_output:
+        footer_problem = check_footer(name, rows, sheet, has_label="footer" in options)
     del rows[max(0, len(rows) - options.get("footer", 0)) if is_whole else len(rows) :]
     thousands = options.get("thousands")
     spell_number = partial(spell_clearly, MARKS_BY_THOUSANDS.get(thousands or "", POINT))
@@ -132,19 +135,22 @@ def _sample_sheet(sheet: Sheet, name: str, count: int, options: Mapping[str, Any
         kinds = frozenset(list_kinds(cells, strings))
         if kinds in _TYPES:
             types[column] = _TYPES[kinds]
-        has_thousands = thousands and any(thousands in text for text in strings if text)
-        if kinds == {Kind.TEXT} and not has_thousands:
+        if kinds == {Kind.TEXT} and sheet.book.is_output:
             stored_as_text.append(column)
+    table = pa.table(texts)
+    total = ""
+    if not (sheet.book.is_output or "footer" in options):
+        total = check_totals(name, table, prefers_commas=thousands == ".", is_whole=is_whole)
     return Sample(
         file=name,
         dialect=(SHEET, skip),
-        texts=pa.table(texts),
+        texts=table,
         is_whole=is_whole,
         quoted=stored_as_text,
         warnings=warnings,
-        may_be_typed=stored_as_text,
         types=types,
         header_line=sheet.header_line,
+        total=total,
         footer_problem=footer_problem,
         has_merged_cells=bool(sheet.merges),
     )

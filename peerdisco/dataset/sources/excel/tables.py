@@ -61,7 +61,7 @@ def excel_tables(
         table.rows = _drop_last(table.rows, extent.footer)
     blocks = _Blocks(table, reader, null_values)
     yield from reader.read(iter(blocks))
-    if guess.doubts_total and (problem := check_footer(url, list(blocks.tail), table.positions)):
+    if guess.doubts_total and (problem := check_footer(url, list(blocks.tail), table)):
         raise BadRow(problem)
 
 
@@ -139,7 +139,8 @@ class _Blocks:
             spell_number = _choose_number_speller(column)
             strings = [spell_cell(cell, self._null_values, spell_number) for cell in cells]
             texts[column.name] = pa.array(strings, pa.string())
-            if column.is_unseen and Kind.TEXT in list_kinds(cells, strings):
+            is_marked = column.is_unseen and self._sheet.book.is_output
+            if is_marked and Kind.TEXT in list_kinds(cells, strings):
                 stored_as_text.add(column.name)
         return Block(pa.table(texts), [row.number for row in rows], bad, stored_as_text)
 

@@ -33,6 +33,8 @@ _ESCAPE = re.compile("_x([0-9A-Fa-f]{4})_")
 """Matches an escaped UTF-16 code unit, such as a carriage return or the `_` of a literal escape."""
 _NECESSARY_ESCAPE = re.compile("_x(00[01][0-9A-Fa-f]|005[Ff])_")
 """The escapes in workbooks from openpyxl, which stores names such as `a_x1024_b` unescaped."""
+AUTHOR = "peerdisco"
+"""Marks the workbooks that `write` has made."""
 _MERGE = re.compile(rb"""<(?:\w+:)?mergeCell\s[^<>]*?\bref\s*=\s*["']([^"'<>]+)["']""")
 
 
@@ -49,6 +51,8 @@ class Workbook(Protocol):
 
     names: list[str]
     has_data_model: bool
+    is_output: bool
+    """Whether `write` has made the workbook, so that its text cells are strings."""
     has_results: bool
     """Whether a formula in the rows so far has had a stored result other than 0."""
 
@@ -138,7 +142,8 @@ class _Xlsx:
                 "workbook, and not as Strict Open XML"
             )
         self.has_data_model = any(part.startswith("xl/model/") for part in package.parts)
-        self._escapes = _NECESSARY_ESCAPE if package.is_from_openpyxl() else _ESCAPE
+        self._escapes = _NECESSARY_ESCAPE if package.is_from("openpyxl") else _ESCAPE
+        self.is_output = package.is_from(f">{AUTHOR}</dc:creator>")
         self._is_1904 = _is_set(workbook, "workbookPr", "date1904")
         self.has_results = False
         self._is_uncalculated = _is_set(workbook, "calcPr", "fullCalcOnLoad")
@@ -218,7 +223,7 @@ class _Xls:
             ragged_rows=True,
         )
         self.names = self._book.sheet_names()
-        self.has_data_model = self.has_results = False
+        self.has_data_model = self.has_results = self.is_output = False
 
     def list_merges(self, sheet: str) -> Iterator[Merge]:
         for top, bottom, left, _ in self._book.sheet_by_name(sheet).merged_cells:
