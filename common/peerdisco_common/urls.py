@@ -41,6 +41,9 @@ AZURE = ("abfs", "abfss", "az")
 OBJECT_STORES = (*S3, "gs", "gcs", *AZURE)
 """The URL schemes of the object stores that fsspec opens."""
 
+HIDDEN_URL = f"{BLOB}b3-{'0' * 64}"
+"""Replaces a blob that a read-only token cannot read, so that it is not taken to be empty."""
+
 FILE_VERSION = "?peerdisco-version="
 """Precedes the version that a `file://` input must have. Only an embedded node receives this."""
 

@@ -17,6 +17,7 @@ from peerdisco.dataflow.writing.content import Content, write_parquet, write_tex
 from peerdisco.dataflow.writing.formulas import Formulas
 from peerdisco.dataflow.writing.texts import TextWriter
 from peerdisco.exporter import contents
+from peerdisco.exporter.batches import write_redacted
 from peerdisco.exporter.link import Link, Sources
 from peerdisco.spec.messages.export_messages import Export, ExportPiece
 from peerdisco.spec.writing.written_output import PARQUET
@@ -30,6 +31,11 @@ PIECE_BYTES = 1 << 20
 
 def download(export: Export, sources: Sources, link: Link) -> None:
     """Write a download, and send it in pieces. Raises the errors of `dataflow`, and ImportError."""
+    if export.is_batch:
+        sink = _Sink(link.send, "")
+        write_redacted(sources.open(0)[1], cast("BinaryIO", sink))
+        sink.finish()
+        return
     stored = contents.first_format(sources)
     is_parquet = stored is formats.PARQUET
     is_one_parquet = is_parquet and export.sources == 1 and not export.is_converted

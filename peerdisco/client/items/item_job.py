@@ -68,6 +68,7 @@ from peerdisco.worker.process.main_shim import is_in_task
 from peerdisco.worker.process.waits import WAITS
 from peerdisco_common.range_file import RangeFile
 from peerdisco_common.rest.jobs import DoneBatch, DoneBatches, ErrorView
+from peerdisco_common.urls import HIDDEN_URL
 
 ITEM_OPTIONS = (
     *("cpus", "memory", "gpus", "labels", "backups", "retries", "retry_on", "timeout"),
@@ -386,6 +387,8 @@ class ItemJob:
             self.bytes_read += size
             yield item_results(file, trusted=self._is_trusted)
 
+        if batch.url == HIDDEN_URL:  # The token is read-only, and a call has failed.
+            blob = self.outages.retry(lambda: self.job.cluster.read_safe_batch(name, batch.first))
         values = None
         if blob is not None:
             with suppress(CorruptRecords):  # read again below, with a proper error

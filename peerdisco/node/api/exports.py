@@ -68,7 +68,7 @@ from peerdisco_webui.http.parameters import (
     page_limit,
 )
 from peerdisco_webui.http.routes import BYTES, Operation
-from peerdisco_webui.http.security import Access, may_write
+from peerdisco_webui.http.security import Access, may_write, refuse_read_only
 from peerdisco_webui.http.wire import (
     ANONYMOUS,
     Caller,
@@ -176,6 +176,29 @@ class ExportsApi:
         found = await self._find_results(job, is_read_only=not may_write(request))
         export_input = found._replace(recomputes=may_write(request))
         return await self.runner.download(request, _apply_format(request, export_input))
+
+    @Operation(
+        "download_safe_batch",
+        "GET /api/v1/jobs/{name}/batches/{first}",
+        Access.READ,
+        returns=BYTES,
+        errors=(409, 422),
+    )
+    async def _handle_download_batch(self, request: web.Request) -> web.StreamResponse:
+        """Download the results of a batch of calls, without the messages of their exceptions.
+
+        A read-only token cannot download the blob of a batch in which a call has failed.
+        """
+        job = await self._jobs.status(request.match_info["name"])
+        if job.function == SHELL_FUNCTION:
+            refuse_read_only(request)
+        with translate_job_errors():
+            urls = {str(batch.first): batch.url for batch in await self._list_batches(job.name)}
+        if not (url := urls.get(request.match_info["first"])):
+            raise errors.NotFound(f"job {job.name} has no batch that begins with this item")
+        what = f"a batch of job {job.name}"
+        batch = ExportInput(what, Export(1, is_batch=True), [url], name="batch", stem="batch")
+        return await self.runner.download(request, batch)
 
     @Operation(
         "list_files",

@@ -18,15 +18,13 @@ from aiohttp import web
 
 from peerdisco.spec.reports.safe_texts import HIDDEN, redact_error, redact_event, redact_traceback
 from peerdisco_common.rest import bad_records, job_details, jobs, runs, schedules, tasks, upkeep
+from peerdisco_common.urls import HIDDEN_URL
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access, may_write
 from peerdisco_webui.http.wire import JSON_VALUE
 
 T = TypeVar("T")
 
-HIDDEN_BLOB = "b3-" + "0" * 64
-"""Replaces a blob's ID, so that a client is refused, and does not take the data to be empty."""
-HIDDEN_URL = f"blob:{HIDDEN_BLOB}"
 SHELL_FUNCTION = "sh"
 """The `function` of a job of `peerdisco map`, whose results include the commands' error output."""
 
@@ -121,7 +119,7 @@ _SAFE_PARTS: Mapping[type, Callable[[Any], dict[str, object]]] = {
     jobs.ErrorView: _redact_traced,
     jobs.EventView: lambda event: {"text": redact_event(event.text)},
     jobs.Said: lambda line: {"text": redact_event(line.text)},
-    jobs.DoneBatch: lambda batch: {"url": batch.url},  # `ItemsApi` hides it if necessary.
+    jobs.DoneBatch: lambda batch: {"url": HIDDEN_URL if batch.failed else batch.url},
     jobs.DoneBatches: lambda page: {"warnings": _redact_events(page.warnings)},
     job_details.ErrorGroupView: _redact_traced,
     job_details.ErrorExample: lambda example: {"message": redact_error(example.message)},

@@ -44,6 +44,7 @@ class Export(Message, frozen=True, array_like=True):
         hides_errors: Whether only the class of an item's exception is shown.
         hides_commands: Whether the items are shell commands, of which only the exit code and the
             output after a success are shown.
+        is_batch: Whether the source is a batch of results, which is copied without its exceptions.
     """
 
     sources: int
@@ -56,6 +57,7 @@ class Export(Message, frozen=True, array_like=True):
     parts: tuple[str, ...] = ()
     hides_errors: bool = False
     hides_commands: bool = False
+    is_batch: bool = False
 
     @property
     def is_converted(self) -> bool:

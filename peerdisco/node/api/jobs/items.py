@@ -14,7 +14,7 @@ from peerdisco.node.api.jobs.jobs import (
     translate_job_errors,
 )
 from peerdisco.node.api.masking import choose_mask
-from peerdisco.node.api.redaction import HIDDEN_URL, has_private_results
+from peerdisco.node.api.redaction import SHELL_FUNCTION
 from peerdisco.node.coordination import JobPhase
 from peerdisco.node.coordination.item_jobs import ItemJobs
 from peerdisco.node.coordination.state.captured_output import PRINTED
@@ -23,7 +23,7 @@ from peerdisco_common.rest import errors
 from peerdisco_common.rest.jobs import DoneBatch, DoneBatches, NewItems, Said
 from peerdisco_webui.http.parameters import Count, Query, flag, long_poll
 from peerdisco_webui.http.routes import Operation
-from peerdisco_webui.http.security import Access, may_write
+from peerdisco_webui.http.security import Access, may_write, refuse_read_only
 from peerdisco_webui.http.wire import json_response, query_int, query_seconds, read_json
 
 NUMBER_MAX = 1 << 53
@@ -85,15 +85,14 @@ class ItemsApi:
         with translate_job_errors():
             page = await self._jobs.done(done_request)
         mask = choose_mask(request)
-        # The status is read after the page, so it counts every failure in these batches.
-        hides_urls = not may_write(request) and has_private_results(
-            await self._views.status(done_request.job)
-        )
+        job = None if may_write(request) else await self._views.status(done_request.job)
+        if job and job.function == SHELL_FUNCTION:
+            refuse_read_only(request)  # The results include the commands' error output.
         batches = tuple(
             DoneBatch(
                 first=batch.first,
                 count=batch.count,
-                url=batch.url and HIDDEN_URL if hides_urls else batch.url,
+                url=batch.url,
                 error=describe_error(batch.error, mask) if batch.error else None,
                 work_s=batch.work_s,
                 size=batch.size,

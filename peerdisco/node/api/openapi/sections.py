@@ -112,6 +112,7 @@ SECTIONS = (
 
 PATH_PARAMETERS: dict[str, tuple[str, str, object]] = {
     "attributes": ("key", "The attribute's name.", str),
+    "batches": ("first", "The number of the batch's first item.", Count),
     "blobs": ("blob", "The blob's ID.", str),
     "deployments": ("deployment", "The deployment's ID.", str),
     "files": ("file", "The file's ID or name. Encode a slash as `%2F`.", str),

@@ -23,7 +23,6 @@ from peerdisco.dataflow.texts.lines import FRAME_BYTES, LinesWriter
 from peerdisco.dataflow.texts.streams import blocks_of_lines
 from peerdisco.machine import Movers, NoMovers
 from peerdisco.node.api.failures import name_full_disks, translate_storage_errors
-from peerdisco.node.api.redaction import HIDDEN_BLOB
 from peerdisco.node.api.storage.bodies import read_blob_pieces
 from peerdisco.node.api.storage.packs import has_pack
 from peerdisco.node.api.storage.relays import relay_if_large
@@ -49,7 +48,7 @@ from peerdisco_common.rest.messages import (
     BlobView,
     UploadView,
 )
-from peerdisco_common.urls import is_blob_id
+from peerdisco_common.urls import HIDDEN_URL, blob_url, is_blob_id
 from peerdisco_dht import TAG_OWNER, Durability, Storage
 from peerdisco_dht.blobs.identity import CHUNK_BYTES
 from peerdisco_dht.blobs.moving import Piece
@@ -369,11 +368,11 @@ class BlobsApi:
 
     async def stat_readable(self, request: web.Request, blob_id: str) -> BlobView:
         """Like `stat`, but also raise Forbidden if the caller must not download the blob."""
-        if blob_id == HIDDEN_BLOB:
+        if blob_url(blob_id) == HIDDEN_URL:
             raise Forbidden(
                 "this data may contain exceptions or error output, which a read-only token cannot "
-                "read. Download the job's results from its page in the web UI, or use a token with "
-                "full access"
+                "read. Read a map's results with peerdisco.Map or in the web UI, or use a token "
+                "with full access"
             )
         blob = await self.stat(blob_id)
         if not may_write(request):

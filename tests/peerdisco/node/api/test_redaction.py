@@ -1,5 +1,6 @@
 """A read-only token sees no text that a user's code has produced, on any route."""
 
+import io
 import itertools
 import logging
 import os
@@ -8,13 +9,17 @@ import subprocess
 import sys
 import warnings
 from contextlib import suppress
+from pathlib import Path
 from urllib.parse import quote
 
 import msgspec
 import pytest
+import zstandard
 
 import peerdisco
 from peerdisco import DDFS, Command, Job, PeerdiscoError, Refused, connect
+from peerdisco.dataflow.errors import CorruptRecords
+from peerdisco.dataflow.record_stream import read_frames
 from peerdisco.functions.task import put
 from peerdisco.node.api.redaction import redact
 from peerdisco.spec.reports.safe_texts import HIDDEN
@@ -42,6 +47,7 @@ def talk():
     print(f"{MARKER}: on standard error", file=sys.stderr, flush=True)
     logging.getLogger("library").warning(MARKER)
     warnings.warn(MARKER, stacklevel=1)
+    Path(MARKER).write_text(MARKER)
 
 
 def fail(*_):
@@ -149,7 +155,7 @@ def _number(names):
 
 def list_paths(routes, jobs, tags):
     values = {"name": [*jobs, "load", "node-a", *tags], "job": jobs, "attempt": ["result", "1"]}
-    values |= {key: ["0", "1"] for key in ("stage", "task", "label")}
+    values |= {key: ["0", "1"] for key in ("stage", "task", "label", "first")}
     for route in routes:
         keys = re.findall(r"\{(\w+)\}", route.path)
         queries = [f"name={quote(job)}&num=999" for job in jobs] * ("/disco/ctrl/" in route.path)
@@ -164,6 +170,13 @@ def list_paths(routes, jobs, tags):
             yield f"{path}?{query}"
 
 
+def decompress_frames(body):
+    """Return the contents of a stream of records, or nothing for any other response."""
+    with suppress(CorruptRecords, zstandard.ZstdError):
+        return b"".join(zstandard.decompress(one.stored) for one in read_frames(io.BytesIO(body)))
+    return b""
+
+
 async def find_marker(client, token, paths):
     """Return the paths that show the marker, including those of the blobs that responses name."""
     found, paths, sources = [], list(paths), {}
@@ -171,7 +184,7 @@ async def find_marker(client, token, paths):
         async with client.get(path, headers={"Authorization": f"Bearer {token}"}) as response:
             body = await response.read()
         assert response.status != 500, path
-        if MARKER.encode() in body:
+        if MARKER.encode() in body + decompress_frames(body):
             found.append(sources.get(path, path))
         blobs = (f"/api/v1/blobs/{blob.decode()}" for blob in re.findall(rb"b3-\w{64}", body))
         new = {blob: f"a blob in {path}" for blob in blobs if blob not in sources}
@@ -228,11 +241,17 @@ def test_a_read_only_token_sees_classes_lines_and_our_own_messages(viewer, jobs)
     assert schedule.error == f"load.py exited with status 1: Denied: {HIDDEN} (at load.py, line 8)"
 
 
-def test_a_read_only_program_reads_values_and_is_refused_exceptions(viewer, jobs):
+def test_a_read_only_program_reads_values_and_the_classes_of_exceptions(viewer, jobs):
     assert list(peerdisco.Map(jobs["clean"], peer=viewer)) == [1]
     assert list(Job(jobs["skips"], viewer).result()) == [(1, 1)]
+    calls = peerdisco.Map(jobs["calls"], peer=viewer, trusted=True)
+    calls.return_exceptions = True
+    value, error = calls
+    assert (value, type(error), error.args, vars(error)) == (1, ValueError, (HIDDEN,), {})
+    assert MARKER not in str(error.__cause__)
+    assert "test_redaction.py" in str(error.__cause__)
     with pytest.raises(Refused, match="may contain exceptions"):
-        list(peerdisco.Map(jobs["calls"], peer=viewer))
+        list(Job(jobs["calls"], viewer).result())
 
 
 def test_a_field_is_hidden_until_it_is_listed():

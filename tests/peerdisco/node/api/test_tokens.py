@@ -40,7 +40,7 @@ READABLE = re.compile(
     | /api/v1/tags/\{name\}/(copies|preview|download|files(/\{file\}(/preview|/image)?)?)
     | /jobs/\{name\}/stages/\{stage\}/tasks/\{task\}
     | (/api/v1)?/jobs/\{name\}/stages/\{stage\}/tasks/\{task\}/stack
-    | /api/v1/jobs/\{name\}/(errors|bad-records|description) | /(job|config)\.html
+    | /api/v1/jobs/\{name\}/(errors|bad-records|description|batches/\{first\}) | /(job|config)\.html
     | /jobs/\{name\}/(results|errors|events|inputs)
     | /storage | /data/\{name\}/history | /api/v1/tags/\{name\}/versions/\{version\}
     | (/api/v1)?/schedules(/\{name\})? | /api/v1/jobs/\{name\}/run

@@ -215,7 +215,7 @@ def test_a_load_may_remove_only_the_rows_of_its_own_run(cluster, add, tmp_path, 
     peerdisco.from_items([earlier], peer=cluster).write(target, partition_by="day")
     add(START + OTHER_LOADS, tmp_path, kind, since=datetime(2020, 1, 1, 2, tzinfo=UTC))
     view = fail(cluster)
-    assert re.search(r"would remove 1 row of .*allow_shrink=True.*replace_where$", view.error)
+    assert re.search(r"would remove 1 row of .*allow_shrink=True.*replace_where \(at ", view.error)
     assert view.held
     printed = peerdisco.Run(view.runs[0].name, cluster).printed()
     assert b"removed 2 rows and added 2 rows" in b"".join(data for _, data in printed)

@@ -26,7 +26,7 @@ class Tour:
 
     def __init__(self, address, document, check):
         self.address = address
-        self.names = {"node": "node-a", "group": "layout", "stage": 0, "task": 0}
+        self.names = {"node": "node-a", "group": "layout", "stage": 0, "task": 0, "first": 0}
         self._operations = index_operations(document)
         self._check = check
 
@@ -127,7 +127,7 @@ def visit_items_and_outputs(call):
     with peerdisco.Executor(peer=call.address) as executor:
         assert 1 == executor.submit(abs, -1).result(WAIT_S)
         call.names["job"] = call("list_jobs")["jobs"][0]["name"]
-        call("list_batches")
+        call.each("list_batches download_safe_batch")
         call("add_items", {"first": 1})
     job = {"input": ["raw://a"], "map": "cat", "reduce": f"sleep {WAIT_S}"}
     call.names["job"] = call("submit_job", job)["name"]
