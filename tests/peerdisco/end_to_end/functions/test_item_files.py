@@ -6,13 +6,15 @@ import sys
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 import peerdisco
+from peerdisco.cli.job import job as job_commands
 from peerdisco.client.errors import JobError, NotFound
 from peerdisco.spec.reports import run_logs
 from peerdisco.worker.process.shell import Shell
-
-pytestmark = pytest.mark.ci
+from peerdisco_common.addresses import format_address
+from peerdisco_common.urls import blob_id
 
 
 def write(name):
@@ -49,6 +51,7 @@ def read_all(folder):
 WRITTEN = {"out/a.txt": "x", "out/b.txt": "x"}
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("apply", "options"), [(in_map, {}), (in_map, {"concurrency": 2}), (in_dataset, {})]
 )
@@ -63,6 +66,7 @@ def test_left_files_are_kept_unless_they_are_scratch(cluster, capsys, tmp_path, 
     assert not capsys.readouterr().err
 
 
+@pytest.mark.ci
 def test_an_executor_fetches_its_files_before_its_job_is_deleted(cluster, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with peerdisco.Executor(peer=cluster, initializer=write, initargs=["model"]) as executor:
@@ -71,6 +75,7 @@ def test_an_executor_fetches_its_files_before_its_job_is_deleted(cluster, tmp_pa
     assert read_all(folder) == WRITTEN
 
 
+@pytest.mark.ci("map", "dataset")
 @pytest.mark.parametrize(
     "program",
     [
@@ -96,6 +101,7 @@ def test_without_a_cluster_the_files_outlive_the_program(tmp_path, program):
     assert str(file.parent).encode() in done.stderr
 
 
+@pytest.mark.ci
 def test_a_log_is_stored_once_and_no_version_of_a_file_is_lost(cluster, tmp_path):
     def log(number):
         with open("log", "a") as file:
@@ -109,6 +115,29 @@ def test_a_log_is_stored_once_and_no_version_of_a_file_is_lost(cluster, tmp_path
         assert sorted("".join(texts).split()) == sorted("012345" * 1000)
 
 
+def test_a_cached_task_keeps_its_files(cluster, capsys, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for _ in range(2):
+        in_dataset(write, peer=cluster, cache=True)
+        job = peerdisco.Job(capsys.readouterr().err.split()[-1], cluster)
+    assert any(stage.reused for stage in job.status().stages)
+    peer = format_address(cluster.session.addresses[0])
+    fetched = CliRunner().invoke(job_commands, ["files", job.name], env={"PEERDISCO": peer})
+    assert read_all(Path(fetched.stdout.strip())) == WRITTEN
+
+
+@pytest.mark.ci
+def test_a_read_only_token_cannot_fetch_files(cluster, tmp_path):
+    results = peerdisco.map(write, ["a.txt"], peer=cluster)
+    list(results)
+    viewer = peerdisco.connect(cluster.tokens.create(read_only=True).client)
+    assert peerdisco.Job(results.name, viewer).fetch_files(tmp_path) is None
+    ((_, url),) = results.job.status().files
+    with pytest.raises(peerdisco.Refused, match="read-only"):
+        viewer.open_blob(blob_id(url)).read()
+
+
+@pytest.mark.ci
 def test_a_file_with_a_secret_is_not_kept(cluster, tmp_path, capsys):
     def leak(name):
         Path("key.txt").write_text(os.environ["LEFT_KEY"])
@@ -121,6 +150,7 @@ def test_a_file_with_a_secret_is_not_kept(cluster, tmp_path, capsys):
     assert "because they contain a secret: key.txt" in capsys.readouterr().err
 
 
+@pytest.mark.ci
 def test_a_task_fails_if_its_files_exceed_the_limit(cluster):
     def fill(name):
         with open(name, "w") as file:
@@ -140,11 +170,13 @@ def test_a_job_fails_if_its_tasks_together_exceed_the_limit(cluster):
         results.job.wait()
 
 
+@pytest.mark.ci
 def test_a_call_that_fails_before_its_cleanup_reports_its_own_error(cluster):
     with pytest.raises(ZeroDivisionError):
         in_map(lambda name: write(name) / 0, peer=cluster)
 
 
+@pytest.mark.ci
 def test_scratch_and_required_files_give_no_warning(cluster, capsys):
     def tidy(name):
         write(name)
@@ -168,6 +200,7 @@ def test_a_missing_file_is_explained(cluster):
     assert "lib/NAME" in raised.value.__notes__[0]
 
 
+@pytest.mark.ci
 def test_a_purged_map_has_no_results(cluster):
     results = peerdisco.map(abs, [1, -2], peer=cluster)
     assert [1, 2] == list(results) == results[:]
