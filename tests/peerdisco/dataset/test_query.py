@@ -104,7 +104,7 @@ def test_a_column_without_sampled_values_is_not_rounded(tmp_path, monkeypatch):
     with pytest.raises(BadQuery, match=r"joining the string 'n' .* no values in the sample"):
         query("from t join range(2) on n = range", t=sparse)
     assert [] == run(query("from t join range(2) on n::double = range", t=sparse))
-    assert [{"n": 0.25}] == run(query("select sum(n) as n from t", t=sparse))
+    assert [(0.25,)] == run(query("select sum(n) from t", t=sparse))
 
 
 def test_json_files_are_typed_by_a_job(tmp_path, nodes):
