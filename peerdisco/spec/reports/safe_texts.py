@@ -61,10 +61,12 @@ _OWN_PHRASES = (
     r"the worker process (exited with status \d+|was killed by SIG[A-Z]+)",
     r"\d+ worker processes ended before the task started",
     rf"too many bad records(: at least {_NUMBER}, and max_bad_records is {_NUMBER})?",
-    rf"{_NUMBER} of {_NUMBER} records are a share of [\d.e-]+, and max_bad_records is [\d.e-]+",
+    rf"{_NUMBER} of {_NUMBER} [\w ]+ are a share of [\d.e-]+, and max_bad_records is [\d.e-]+",
     rf"^.{{1,60}} has reached max_calls={_NUMBER}: {_NUMBER} calls made",
     r"tag '[\w@:-]+' does not exist|cannot write the output",
-    r"^cannot read( [a-z\d]+://\S+(?=: ))?|the server returned \d+",
+    r"^cannot (read|open)( [a-z\d]+://\S+(?=: ))?",
+    r"the server returned \d+|No such file or directory|Permission denied",
+    r"the task has drawn from a random number generator",
     rf"no replica of an input of {_TASK} can be read",
     r"the node that accepted the job failed before the job was stored",
     r"the node is shutting down|its node does not know this attempt|node lost",
@@ -80,6 +82,7 @@ _OWN_PHRASES = (
 _EVENT = re.compile("|".join(_OWN_EVENTS))
 _LEVEL = re.compile(rf"ERROR: |(WARNING|FATAL|MSG): (\[{_TASK}\] )?|")
 _PHRASES = re.compile(rf"(({'|'.join(_OWN_PHRASES)})(: |\b|$))*")
+_COMMAND = re.compile(r"\A`.*?`(?= exited with status )", re.DOTALL)
 _CLASS = re.compile(r"([a-z_]\w*\.)*([\w.]*<locals>\.)?[A-Z]\w*(: |$)", re.ASCII)
 _EVIDENT_CLASS = re.compile(
     r"([a-z_]\w*\.)*([A-Z][A-Za-z]*(Error|Exception|Warning)|Bad(Job|Query|Input)|Exception"
@@ -97,6 +100,7 @@ _ENDING = re.compile(
 
 def redact_error(message: str, traceback: str = "") -> str:
     """Return peerdisco's own phrases at the start of an error, and the class of its exception."""
+    message = _COMMAND.sub("a command", message)
     ending = _ENDING.search(message)
     assert ending is not None  # The pattern matches the empty string.
     text = message[: ending.start()]

@@ -24,6 +24,11 @@ FRAME = 'Traceback:\n  File "/home/ann/load.py", line 7, in load\n    log_in("S3
             "WARNING: item 4 has no value: OSError: S3cret",
             "WARNING: item 4 has no value: OSError: ?",
         ),
+        (
+            "ERROR: `login S3cret` exited with status 3: no",
+            "ERROR: a command exited with status 3: ?",
+        ),
+        ("ERROR: cannot open file:///data/a.csv: No such file or directory", None),
         ("WARNING: a call warns: S3cret", "WARNING: a call warns: ?"),
         ("A message of a later release about S3cret", "?"),
         ("WARNING: [map:0] the worker process was killed by SIGSEGV", None),
