@@ -174,7 +174,8 @@ def test_a_table_is_read_by_its_path_and_then_replaced(start, finish):
         start("""
         path = folder / "table"
         peerdisco.from_items([1, 2]).write(f"file://{path}", "parquet")
-        peerdisco.read(path).sample(1).filter("value > 1").write(f"file://{path}", "parquet")
+        rows = peerdisco.read(path).sample(1).filter("value > 1")
+        rows.write(f"file://{path}", "parquet", mode="replace")
         crash_once()
         print(peerdisco.read(path).take(5))
         """)
