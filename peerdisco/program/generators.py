@@ -149,7 +149,8 @@ def _derive_watched(kind: Any) -> Any:
 def _take_apart(generator: Any) -> tuple[type, tuple[Any, ...], object]:
     """Return a generator's class, the arguments of its constructor, and its state."""
     kind: Any = getattr(generator, "peerdisco_class", type(generator))
-    make, arguments, state, *_ = *kind.__reduce__(generator), None
+    make, arguments, *rest = kind.__reduce__(generator)
+    state = rest[0] if rest else None
     if make is type(generator) or make is kind:
         return kind, arguments, state
     # NumPy pickles its classes with functions, which would build no subclass.
