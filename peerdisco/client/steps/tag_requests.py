@@ -86,6 +86,7 @@ def _describe_body(value: Any) -> Parts:
     if value is None or isinstance(value, TokenValue):
         return {}
     fields = msgspec.structs.asdict(value)
+    fields.pop("kind", None)  # It only labels the change, and the journals of 0.11.0 lack it.
     if "urls" in fields:
         fields["urls"] = list(map(identify_entry, fields["urls"]))
     return {name: summarize(repr(field)) for name, field in fields.items()}
