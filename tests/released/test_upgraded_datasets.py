@@ -284,7 +284,7 @@ def test_a_run_whose_query_is_planned_differently_blames_the_upgrade(source_of, 
         return subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
 
     try:
-        node.run(source_of("0.10.0"))
+        node.run(source_of(LAST))
         node.wait_ready()
         run = call("--detach", "program.py", "--", tmp_path / "has").stdout.strip()
         while not (tmp_path / "has.queried").exists():
