@@ -30,11 +30,6 @@ def is_marked(text: str) -> bool:
     return mark_header(plain) == fields
 
 
-def marked_name(text: str) -> str:
-    """Return the quoted column name that marks a file as exact CSV, or an empty string."""
-    return next(filter(_has_needless_quotes, fields_of(text)))[1:-1] if is_marked(text) else ""
-
-
 def _has_needless_quotes(field: str) -> bool:
     return field.startswith('"') and _NAME.fullmatch(field[1:-1]) is not None
 
