@@ -107,14 +107,34 @@ async def outliving(spawn: Spawn, work: Work[A]) -> A:
         try:
             value = await work()
         except Exception as error:
-            if not result.done():
-                result.set_exception(error)
+            try_set_exception(result, error)
         else:
-            if not result.done():
-                result.set_result(value)
+            try_set_result(result, value)
 
     spawn(settle()).add_done_callback(lambda _: result.cancel())
     return await result
+
+
+def loop_time() -> float:
+    """Return the time of the running event loop, which is virtual in the simulator."""
+    return asyncio.get_running_loop().time()
+
+
+async def yield_once(data: bytes) -> AsyncIterator[bytes]:
+    """Turn bytes into a stream of one piece."""
+    yield data
+
+
+def try_set_result(future: asyncio.Future[A], result: A) -> None:
+    """Set a future's result, unless the future is already done or its waiter has cancelled it."""
+    if not future.done():
+        future.set_result(result)
+
+
+def try_set_exception(future: asyncio.Future[A], error: BaseException) -> None:
+    """Like `try_set_result`, but set an exception."""
+    if not future.done():
+        future.set_exception(error)
 
 
 async def set_within(event: asyncio.Event, timeout_s: float) -> None:

@@ -7,11 +7,13 @@ Decoding invalid data always raises `BadMessage`.
 
 from __future__ import annotations
 
+import struct
 from typing import IO, NoReturn, TypeVar
 
 import cbor2
 import msgspec
 
+LENGTH = struct.Struct(">I")
 T = TypeVar("T")
 
 
@@ -34,12 +36,26 @@ def array_head(items: int) -> bytes:
     return bytes([length[0] | 0x80]) + length[1:]  # major type 4 instead of 0 (RFC 8949, 3.1)
 
 
+def encode_frame(message: object) -> bytes:
+    """Encode a message, and prefix it with its `LENGTH`."""
+    data = encode(message)
+    return LENGTH.pack(len(data)) + data
+
+
 def decode(data: bytes | IO[bytes], kind: type[T]) -> T:
     """Decode CBOR as a message of the type `kind`.
 
     Raises BadMessage if the data is not valid CBOR, or does not match the type.
     """
     return convert(load(data), kind)
+
+
+def decode_or(data: bytes | None, kind: type[T], default: T) -> T:
+    """Like `decode`, but return `default` if the data is missing or invalid."""
+    try:
+        return decode(data, kind) if data else default
+    except BadMessage:
+        return default
 
 
 def load(data: bytes | IO[bytes]) -> object:

@@ -17,6 +17,7 @@ from typing import Final, Protocol, assert_never
 
 from msgspec.structs import replace
 
+from peerdisco_common.background import try_set_exception
 from peerdisco_common.codec import BadMessage, encode
 from peerdisco_gossip.config import GossipConfig
 from peerdisco_gossip.core import Core, Received
@@ -363,8 +364,7 @@ class Membership:
 
     def _fail(self, error: Exception) -> None:
         """Make `run` raise `error`, so that an exception in a loop callback is not lost."""
-        if not self._failure.done():
-            self._failure.set_exception(error)
+        try_set_exception(self._failure, error)
 
     def _decode_and_receive(
         self, sender: str, address: Address, payload: bytes, now: float

@@ -34,6 +34,7 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
+from peerdisco_common.background import try_set_result
 from peerdisco_gossip.limits import PACKET_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -218,8 +219,7 @@ class _AsyncioPort(asyncio.DatagramProtocol):
         self.stats["socket_errors"] += 1
 
     def connection_lost(self, _exc: Exception | None) -> None:
-        if not self._lost.done():
-            self._lost.set_result(None)
+        try_set_result(self._lost, None)
 
 
 class _AioudpPort:
@@ -399,8 +399,7 @@ class _ErrorCatcher(asyncio.DatagramProtocol):
 
     def connection_lost(self, _exc: Exception | None) -> None:
         self._inner.connection_lost(None)
-        if not self.lost.done():
-            self.lost.set_result(None)
+        try_set_result(self.lost, None)
 
 
 async def _find_free_port(host: str) -> int:

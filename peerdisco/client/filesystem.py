@@ -36,7 +36,7 @@ import re
 import sys
 import warnings
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from errno import EACCES, EEXIST, ENOENT
@@ -64,6 +64,7 @@ from peerdisco.client.storage.sources import SpooledInput
 from peerdisco.spec.writing.table_folders import is_partition
 from peerdisco.spec.writing.written_output import is_part
 from peerdisco_common.addresses import format_address
+from peerdisco_common.contexts import assigned
 from peerdisco_common.local_paths import is_windows
 from peerdisco_common.rest.messages import BlobView, TagView
 
@@ -80,17 +81,12 @@ _NO_NAMES = ("", ".", "..")
 _shows_folders = ContextVar("shows_folders", default=True)
 
 
-@contextmanager
-def _showing_folders(*, shown: bool) -> Iterator[None]:
+def _showing_folders(*, shown: bool) -> AbstractContextManager[None]:
     """Show or hide the Parquet files inside tags, for the duration of a `with` block.
 
     This affects what the methods inherited from fsspec see.
     """
-    before = _shows_folders.set(shown)
-    try:
-        yield
-    finally:
-        _shows_folders.reset(before)
+    return assigned(_shows_folders, shown)
 
 
 class _PinsCluster(type(AbstractFileSystem)):  # type: ignore[misc]  # fsspec has no types

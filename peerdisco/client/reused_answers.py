@@ -6,27 +6,24 @@ costs a round trip, and the responses would only differ if the cluster changed a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Hashable
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from typing import Any, TypeVar
+
+from peerdisco_common.contexts import assigned
 
 T = TypeVar("T")
 
 _answers: ContextVar[dict[Hashable, Any] | None] = ContextVar("reused_answers", default=None)
 
 
-@contextmanager
-def reused_answers() -> Iterator[None]:
+def reused_answers() -> AbstractContextManager[None]:
     """Cache the results of `ask_once` for the duration of a `with` block.
 
     The code in the block must not poll for changes, because it would receive the cached results.
     """
-    token = _answers.set({})
-    try:
-        yield
-    finally:
-        _answers.reset(token)
+    return assigned(_answers, {})
 
 
 def ask_once(question: Hashable, ask: Callable[[], T]) -> T:

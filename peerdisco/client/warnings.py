@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 
+from peerdisco_common.contexts import assigned
 from peerdisco_common.urls import mask_web_logins
 
 _OWN = __name__.partition(".")[0]
@@ -33,11 +34,8 @@ def warn(message: str) -> None:
 def deferred_warnings() -> Iterator[list[str]]:
     """Collect the messages that this thread passes to `warn`, instead of issuing them."""
     messages: list[str] = []
-    token = _deferred.set(messages)
-    try:
+    with assigned(_deferred, messages):
         yield messages
-    finally:
-        _deferred.reset(token)
 
 
 def did_you_mean(name: str, known: Iterable[str], cutoff: float = 0.6) -> str:

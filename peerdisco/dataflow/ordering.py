@@ -21,7 +21,7 @@ from peerdisco.dataflow.collect import entry_bytes
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.nan_keys import has_nan, nan_last
-from peerdisco.dataflow.record_stream import Batch, BatchEncoder, RecordWriter
+from peerdisco.dataflow.record_stream import Batch, BatchEncoder, RecordWriter, slice_batch
 from peerdisco.dataflow.runs import REPETITIONS_MIN, expand, new_counts, sorted_columns, sorted_runs
 from peerdisco.dataflow.snapshot_records import PLAIN
 from peerdisco.native import Counts
@@ -200,7 +200,7 @@ def _merge(runs: Iterable[Iterator[Batch]], key: SortKey) -> Iterator[Batch]:
         # Always finish one batch, or keys with an inconsistent order could loop forever.
         ends[lowest] = len(heads[lowest][0].keys)
         for (batch, start, run), end in zip(heads, ends, strict=True):
-            buffer.extend(_slice(batch, start, end))
+            buffer.extend(slice_batch(batch, start, end))
             if end < len(batch.keys):
                 following.append((batch, end, run))
             elif (next_batch := next(run, None)) is not None:
@@ -215,12 +215,7 @@ def _merge(runs: Iterable[Iterator[Batch]], key: SortKey) -> Iterator[Batch]:
 
 def _pieces(batch: Batch) -> Iterator[Batch]:
     starts = range(0, len(batch.keys), _BATCH_ROWS)
-    return (_slice(batch, start, start + _BATCH_ROWS) for start in starts)
-
-
-def _slice(batch: Batch, start: int, end: int) -> Batch:
-    counts = None if batch.counts is None else batch.counts[start:end]
-    return Batch(batch.keys[start:end], batch.values[start:end], counts)
+    return (slice_batch(batch, start, start + _BATCH_ROWS) for start in starts)
 
 
 def _check_order(before: Any, after: Any) -> None:

@@ -129,7 +129,7 @@ class BatchEncoder:
             part = (
                 batch
                 if not start and size <= self._step
-                else _slice(batch, start, start + self._step)
+                else slice_batch(batch, start, start + self._step)
             )
             data = dumps_columns(part)
             length = len(data)
@@ -371,7 +371,7 @@ def _explain_pickling_error(batch: Batch, error: Exception) -> BadRecord:
         middle = len(batch.keys) // 2
         for start, stop in ((0, middle), (middle, len(batch.keys))):
             try:
-                dumps_columns(_slice(batch, start, stop))
+                dumps_columns(slice_batch(batch, start, stop))
             except BadRecord as found:
                 return found
     for name, part in (("key", batch.keys[0]), ("value", batch.values[0])):
@@ -388,7 +388,8 @@ def _pickle_module_name(module: str) -> bytes:
     return b"\x8c" + bytes([len(name)]) + name if len(name) < 256 else name
 
 
-def _slice(batch: Batch, start: int, stop: int) -> Batch:
+def slice_batch(batch: Batch, start: int, stop: int) -> Batch:
+    """Return the entries of a batch from `start` up to `stop`."""
     counts = None if batch.counts is None else batch.counts[start:stop]
     return Batch(batch.keys[start:stop], batch.values[start:stop], counts)
 

@@ -15,6 +15,7 @@ from typing import Any, Literal
 
 import numpy as np
 
+from peerdisco.client.errors import BadJob
 from peerdisco.client.steps.current import Parts, Steps
 from peerdisco.client.submitting.stages import accepts
 from peerdisco.client.warnings import warn
@@ -26,6 +27,7 @@ from peerdisco.dataset.sql.expressions import Expression, Sql, column, expressio
 from peerdisco.dataset.tables.batches import FORMATS
 from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.errors import BadQuery
+from peerdisco.spec.table_changes import UPSERT
 
 Format = Literal["arrow", "pandas", "polars", "numpy", "rows"]
 Names = str | Sequence[str]
@@ -283,3 +285,11 @@ def declare_parallel(step: Function, options: Mapping[str, Any], *, has_limits: 
             )
     rows = 0 if task_rows is None else check_integer("task_rows", task_rows, 1)
     return replace(step, parallel=Parallel(int(rows), float(timeout_s or 0)))
+
+
+def check_upsert_key(mode: str, key: object) -> None:
+    """Raise BadJob unless a write has a key exactly if it is an upsert."""
+    if mode == UPSERT and not key:
+        raise BadJob("mode='upsert' needs the columns that identify a row, as in key=['id']")
+    if key is not None and mode != UPSERT:
+        raise BadJob("key= is only for upserts: pass mode='upsert', or leave out the key")

@@ -54,7 +54,6 @@ class DemoReport(msgspec.Struct, frozen=True, kw_only=True):
     nodes: int
     bytes: int
     map_tasks: int
-    reduce_tasks: int
     killed: str
     failover_s: float
     job_s: float
@@ -127,7 +126,6 @@ def _run_job(nodes: list[DaemonProcess], text: Path, size: int, echo: Echo) -> D
         nodes=len(nodes),
         bytes=size,
         map_tasks=stages["map"],
-        reduce_tasks=stages["reduce"],
         killed=victim.name,
         failover_s=round(failover_s, 3),
         job_s=round(job_s, 3),

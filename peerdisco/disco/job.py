@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from inspect import signature
 from types import FunctionType, MappingProxyType
 from typing import Any, Self, cast
@@ -340,10 +341,8 @@ class Job(client.Job):
 
     def kill(self) -> None:
         """Stop the job; do nothing if it does not exist."""
-        try:
+        with suppress(NotFound):
             self._native.kill()
-        except NotFound:
-            pass
 
     def clean(self) -> None:
         """Stop the job and hide it from Disco's clients; its results stay until it is purged."""
@@ -358,10 +357,8 @@ class Job(client.Job):
 
         Nothing happens if the job does not exist.
         """
-        try:
+        with suppress(NotFound):
             self._native.purge()
-        except NotFound:
-            pass
 
     def __getstate__(self) -> dict[str, Any]:
         """Return the job's state for pickling, without its client or any tokens.

@@ -9,14 +9,13 @@ from collections.abc import Iterator
 from typing import BinaryIO, cast
 
 from peerdisco.spec.messages.export_messages import (
-    LENGTH,
     READ_BYTES_MAX,
     FromExporter,
     Open,
     Opened,
     Read,
 )
-from peerdisco_common.codec import decode, encode
+from peerdisco_common.codec import LENGTH, decode, encode_frame
 from peerdisco_common.range_file import RangeFile
 
 FIRST_READ_BYTES = 256 << 10
@@ -32,9 +31,9 @@ class Link:
 
     def send(self, message: FromExporter) -> None:
         """Send a message to the node. This blocks if the downloading client is not reading."""
-        frame = encode(message)
+        frame = encode_frame(message)
         try:
-            self._connection.sendall(LENGTH.pack(len(frame)) + frame)
+            self._connection.sendall(frame)
         except OSError:
             os._exit(1)
 

@@ -27,6 +27,7 @@ from peerdisco.dataflow.texts.lines import FRAME_BYTES, LinesWriter
 from peerdisco.functions.ready import nop_map
 from peerdisco.spec.job_options import BYTES, is_total
 from peerdisco.spec.running_task import RUNNING
+from peerdisco.util import iskv
 
 BLOCK_BYTES = 1 << 16
 BLOCK_LINES = 1024
@@ -97,8 +98,6 @@ class ReduceCommand:
 
     The records must be in the format that `sortable_lines` produces.
     """
-
-    _raw = False  # for the packs of earlier releases
 
     def __init__(self, command: Command, *, raw: bool = False) -> None:
         self._command = command
@@ -178,13 +177,9 @@ def _text(file: BinaryIO, name: str, *, raw: bool) -> Iterator[bytes]:
         return _text(given, name, raw=True)
     if form.has_records:
         stored = form.records(file, ReadOptions(trusted=True))
-        return _blocks(_line(record if _is_pair(record) else (record, None)) for record in stored)
+        return _blocks(_line(record if iskv(record) else (record, None)) for record in stored)
     blocks = iter(partial((file if raw else utf8(file, name=name)).read, BLOCK_BYTES), b"")
     return blocks if raw else _with_plain_ends(blocks)
-
-
-def _is_pair(record: object) -> bool:
-    return isinstance(record, tuple) and len(record) == 2
 
 
 def _blocks(lines: Iterator[bytes]) -> Iterator[bytes]:

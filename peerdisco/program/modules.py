@@ -11,7 +11,7 @@ import os
 import sys
 import sysconfig
 from collections.abc import Collection, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar
 from importlib import import_module
 from importlib.machinery import EXTENSION_SUFFIXES
@@ -21,6 +21,7 @@ from pathlib import Path
 from types import FunctionType, ModuleType
 
 from peerdisco.program.bytecode import import_statements
+from peerdisco_common.contexts import assigned
 
 OURS = {
     f"peerdisco{part}" for part in ("", "_common", "_dht", "_election", "_gossip", "_sim", "_webui")
@@ -33,17 +34,12 @@ FOLDERS_REMEMBERED_MAX = 1000
 _provided: ContextVar[Collection[str]] = ContextVar("provided", default=())
 
 
-@contextmanager
-def as_libraries(tops: Collection[str]) -> Iterator[None]:
+def as_libraries(tops: Collection[str]) -> AbstractContextManager[None]:
     """Return a context in which the top-level modules `tops` count as installed libraries.
 
     This is used for the modules that a job's packages provide.
     """
-    token = _provided.set(tops)
-    try:
-        yield
-    finally:
-        _provided.reset(token)
+    return assigned(_provided, tops)
 
 
 @contextmanager

@@ -15,12 +15,12 @@ from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 
-from peerdisco_common.codec import BadMessage, decode, encode
+from peerdisco_common.codec import LENGTH, BadMessage, decode, encode
 from peerdisco_dht.blobs.blob_store import BlobStore, CorruptCopy
 from peerdisco_dht.blobs.identity import CHUNK_BYTES, ChunkList
 from peerdisco_dht.blobs.messages import Get, Header
 from peerdisco_dht.blobs.moving import BlobFile
-from peerdisco_dht.blobs.service import GET, LENGTH
+from peerdisco_dht.blobs.service import GET
 from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import NoSuchBlob, Unavailable
 from peerdisco_dht.ports import NodeId, Target

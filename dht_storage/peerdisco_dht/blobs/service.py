@@ -9,13 +9,12 @@ directory and its index row are synced.
 from __future__ import annotations
 
 import asyncio
-import struct
 from collections import Counter
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import aclosing, asynccontextmanager, contextmanager, nullcontext
 from functools import partial
 
-from peerdisco_common.codec import BadMessage, decode, encode
+from peerdisco_common.codec import BadMessage, decode, encode, encode_frame
 from peerdisco_dht.blobs.blob_store import INLINE_BYTES_MAX, BlobStore
 from peerdisco_dht.blobs.identity import (
     BLOB_BYTES_MAX,
@@ -63,8 +62,6 @@ PERMIT = Method("dht/blob/permit", Permit, Permit)
 GET = "dht/blob/get"
 RELEASE = Method("dht/blob/release", Release, Stored)
 
-LENGTH = struct.Struct(">I")
-"""The format of the length prefix that precedes a Header in a download."""
 PROGRESS = b"."
 """A keepalive byte that is sent during a pull, so that the sender does not time out."""
 
@@ -299,10 +296,12 @@ class BlobService:
         request = decode(body, Get)
         chunks = self._blob_store.chunk_list(request.id)
         if chunks is None:
-            yield frame(Header(found=False))
+            yield encode_frame(Header(found=False))
             return
         is_bulk = 0 < request.bulk_bytes <= chunks.size and self._blob_store.is_bulk(chunks.size)
-        head = frame(Header(found=True, size=chunks.size, hashes=chunks.hashes, is_bulk=is_bulk))
+        head = encode_frame(
+            Header(found=True, size=chunks.size, hashes=chunks.hashes, is_bulk=is_bulk)
+        )
         for start in range(0, len(head), CHUNK_BYTES):
             yield head[start : start + CHUNK_BYTES]
         if is_bulk:
@@ -313,12 +312,6 @@ class BlobService:
             with self._traffic.foreground():
                 chunk = await self._blob_store.read_chunk(request.id, chunks, index)
             yield chunk
-
-
-def frame(header: Header) -> bytes:
-    """Encode a download's header, prefixed by its length as 4 bytes."""
-    data = encode(header)
-    return LENGTH.pack(len(data)) + data
 
 
 async def _read_piece(pieces: AsyncIterator[bytes], silence_s: float) -> bytes | None:

@@ -15,6 +15,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
+from peerdisco_common.background import try_set_result
 from peerdisco_dht.calls import Method
 from peerdisco_dht.context import StorageContext
 from peerdisco_dht.layout.cache import QuorumSets
@@ -113,7 +114,7 @@ class Acceptors:
         done = self._broadcast(sets, request, collect)
         # Every new register needs this timeout, and a bare timer takes a third of the CPU time of
         # `asyncio.timeout`.
-        timer = asyncio.get_running_loop().call_later(UNANIMITY_S, _stop_waiting, done)
+        timer = asyncio.get_running_loop().call_later(UNANIMITY_S, try_set_result, done, None)
         try:
             await done
         finally:
@@ -211,11 +212,6 @@ class Acceptors:
             node, ACCEPT, AcceptorRequests(requests), timeout_s=self._timeout_s, epoch=epoch
         )
         return responses.items
-
-
-def _stop_waiting(done: asyncio.Future[None]) -> None:
-    if not done.done():
-        done.set_result(None)
 
 
 def _estimate_size(queued: _EpochRequest) -> int:

@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Generic, TypeVar
 
+from peerdisco_common.background import try_set_result
 from peerdisco_common.codec import BadMessage
 from peerdisco_dht.calls import complete
 from peerdisco_dht.context import Background
@@ -112,8 +113,7 @@ class Batcher(Generic[Q, A]):
                 _fail(batch, error)
                 continue
             for (_, future), response in zip(batch, responses, strict=True):
-                if not future.done():
-                    future.set_result(response)
+                try_set_result(future, response)
 
     def _take_batch(
         self, waiting: deque[tuple[Q, asyncio.Future[A]]]

@@ -46,6 +46,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from peerdisco_common.background import try_set_result
 from peerdisco_common.codec import BadMessage
 from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import Unavailable
@@ -215,8 +216,7 @@ class Proposer:
                     continue
                 for submitted, outcome in batch:
                     results = tuple(next(responses) for _ in submitted)
-                    if not outcome.done():
-                        outcome.set_result(results)
+                    try_set_result(outcome, results)
         finally:
             self._close_queue(name, queue, batch)
 

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Iterable
 from typing import Any
 
+from peerdisco_common.background import try_set_result
 from peerdisco_election.errors import RaftError, Unknown
 
 
@@ -29,8 +30,7 @@ async def wait_shared(outcome: asyncio.Future[None]) -> None:
 def succeed(outcomes: Iterable[asyncio.Future[Any]], result: object) -> None:
     """Set `result` on each of the futures that is not done yet."""
     for outcome in outcomes:
-        if not outcome.done():
-            outcome.set_result(result)
+        try_set_result(outcome, result)
 
 
 def fail(outcomes: Iterable[asyncio.Future[Any]], error: RaftError) -> None:

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from pathlib import Path
 from typing import Any, ClassVar, Protocol, TypeVar
@@ -17,6 +17,7 @@ import msgspec
 
 from peerdisco.errors import PeerdiscoError
 from peerdisco.spec.reports import run_logs
+from peerdisco_common.contexts import assigned
 from peerdisco_common.rest.jobs import JobView
 
 T = TypeVar("T")
@@ -106,8 +107,7 @@ def uses_interval() -> bool:
         return is_in_journal or Path(attempt.folder, INTERVAL_FILE).exists()
 
     # The answer is recorded, because a restarted run also has the markers of its later steps.
-    action = "check whether the interval was used"
-    return read_recorded(action, (), check) if Steps.current.may_read(action) else check()
+    return read_recorded("check whether the interval was used", (), check)
 
 
 def collect_child_markers() -> None:
@@ -120,18 +120,13 @@ def collect_child_markers() -> None:
 _is_peeking = ContextVar("is_peeking", default=False)
 
 
-@contextmanager
-def peeking() -> Iterator[None]:
+def peeking() -> AbstractContextManager[None]:
     """Mark the requests for job statuses and tags in a `with` block as internal.
 
     The user's program does not see their results, so it has not learned how a job has ended, or
     what a tag contains.
     """
-    token = _is_peeking.set(True)
-    try:
-        yield
-    finally:
-        _is_peeking.reset(token)
+    return assigned(_is_peeking, True)
 
 
 def is_peeking() -> bool:
@@ -211,19 +206,6 @@ class Steps:
         """
         del action, describe
         return perform()
-
-    @property
-    def names_queries(self) -> bool:
-        """False if the run began before 0.11.0, which gave all unnamed queries the same name."""
-        return True
-
-    def may_read(self, action: str) -> bool:
-        """Return False if the run may have begun in a release that did not make this kind of read.
-
-        The caller must then act as that release did, so that the recorded steps still match.
-        """
-        del action
-        return True
 
     def change_tag(
         self, action: str, tag: str, describe: Callable[[], Parts], perform: Callable[[str], T]

@@ -8,12 +8,13 @@ Next: `appends.py`, which announces rewrites like appends.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 
 from peerdisco.client.steps.current import Steps, is_peeking
 from peerdisco.client.table_ids import is_within, table_id
+from peerdisco_common.contexts import assigned
 
 _is_rewrite: ContextVar[bool | None] = ContextVar("is_rewrite", default=None)
 
@@ -29,17 +30,12 @@ def was_read(table: str) -> bool:
     return any(is_within(location, table) for location in Steps.current.list_reads())
 
 
-@contextmanager
-def classified_write(*, is_rewrite: bool) -> Iterator[None]:
+def classified_write(*, is_rewrite: bool) -> AbstractContextManager[None]:
     """Declare whether the write in a `with` block is a rewrite.
 
     The write's own inspections of its target do not count as reads.
     """
-    token = _is_rewrite.set(is_rewrite)
-    try:
-        yield
-    finally:
-        _is_rewrite.reset(token)
+    return assigned(_is_rewrite, is_rewrite)
 
 
 def is_rewrite(target: str) -> bool:

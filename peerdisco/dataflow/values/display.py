@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 from array import array
 from collections import UserList, UserString, deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime
 from numbers import Number
@@ -61,7 +61,7 @@ def _format(value: Any, *, is_part: bool) -> str:
     if type(value) in _BRACKETS and value:
         brackets = _BRACKETS[type(value)]
         comma = "," if brackets == "()" and len(value) == 1 else ""
-        return f"{brackets[0]}{_joined(value)}{comma}{brackets[1]}"
+        return f"{brackets[0]}{', '.join(map(_part, value))}{comma}{brackets[1]}"
     if type(value) is dict:
         return f"{{{', '.join(f'{_part(key)}: {_part(item)}' for key, item in value.items())}}}"
     if isinstance(value, Placeholder):
@@ -77,10 +77,6 @@ def _format(value: Any, *, is_part: bool) -> str:
 
 def _part(value: Any) -> str:
     return _format(value, is_part=True)
-
-
-def _joined(values: Iterable[Any]) -> str:
-    return ", ".join(map(_part, values))
 
 
 def _simpler(value: Any) -> Any:

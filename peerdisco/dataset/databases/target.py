@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import pyarrow as pa
 
 from peerdisco.client.errors import BadJob
-from peerdisco.dataset.arguments import check_column_names
+from peerdisco.dataset.arguments import check_column_names, check_upsert_key
 from peerdisco.dataset.databases.address import Address, check_address
 from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.errors import BadQuery
@@ -85,10 +85,7 @@ def build_target(
         _check_identifier(name)
     if mode not in MODES:
         raise BadJob(f"unknown mode {mode!r:.100}: use one of {', '.join(MODES)}")
-    if mode == UPSERT and not key:
-        raise BadJob("mode='upsert' needs the columns that identify a row, as in key=['id']")
-    if key is not None and mode != UPSERT:
-        raise BadJob("key= is only for upserts: pass mode='upsert', or leave out the key")
+    check_upsert_key(mode, key)
     return Target(address, path, mode, tuple(check_column_names("key", key)) if key else ())
 
 

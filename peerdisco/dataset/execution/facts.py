@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.local_jobs import LOCAL_JOBS
 from peerdisco.client.resolve import Peer, would_start_node
-from peerdisco.client.steps.current import Steps, current_run, read_recorded
+from peerdisco.client.steps.current import current_run, read_recorded
 from peerdisco.dataset.execution.planning import Choices, Draft, derive_choices
 from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node, walk
@@ -168,8 +168,6 @@ class QueryFacts:
             return Room()
         if self.lacks_cluster:  # Asking would start the node, which may not be needed.
             return Room(slots=allowed_cores(), shares_files=True)
-        if not Steps.current.may_read(_ASKING):
-            return self._ask_cluster()
         return read_recorded(_ASKING, (), self._ask_cluster)
 
     def _ask_cluster(self) -> Room:

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from peerdisco.client.names import DefaultName
-from peerdisco.client.steps.current import Steps, current_run
+from peerdisco.client.steps.current import current_run
 from peerdisco.dataset.plan.nodes import Node, walk
 
 SOURCES_MAX = 2
@@ -24,7 +24,7 @@ def choose_name(query: Node, options: Mapping[str, Any]) -> str:
     if name is None:
         name = DefaultName("dataset")
     # A cache is found by the name, so that name must not change with the files or the run.
-    if not isinstance(name, DefaultName) or options.get("cache") or not Steps.current.names_queries:
+    if not isinstance(name, DefaultName) or options.get("cache"):
         return str(name)
     sources = dict.fromkeys(_find_stem(node.source.name) for node in walk(query) if node.source)
     topic = current_run().partition("@")[0] or "-".join([*filter(None, sources)][:SOURCES_MAX])

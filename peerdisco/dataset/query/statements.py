@@ -15,7 +15,6 @@ from typing import Any, NamedTuple
 import duckdb
 import pyarrow as pa
 
-from peerdisco.dataset.plan.hints import about_parsed_dates
 from peerdisco.dataset.query.grammar import UNLISTED_PIVOT, check_syntax, refuse
 from peerdisco.dataset.sql.bare_dates import check_dates_are_quoted
 from peerdisco.dataset.sql.engine import quoted
@@ -153,7 +152,7 @@ def bind_statement(
         statements = (query, *(view.query for view in namespace.views.values()))
         if any(parameter_names(statement.tree) for statement in statements):
             message = message.partition("\nLINE ")[0]  # It would show values that may be secret.
-        raise BadQuery(message.strip() + about_parsed_dates(message)) from None
+        raise BadQuery(message.strip()) from None
 
 
 def _bind(cursor: duckdb.DuckDBPyConnection, text: str) -> duckdb.DuckDBPyRelation:

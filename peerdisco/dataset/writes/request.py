@@ -11,7 +11,7 @@ from typing import Any
 from peerdisco.client.errors import BadJob
 from peerdisco.client.warnings import did_you_mean
 from peerdisco.dataflow.writing.texts import JSON
-from peerdisco.dataset.arguments import check_column_names, check_integer
+from peerdisco.dataset.arguments import check_column_names, check_integer, check_upsert_key
 from peerdisco.dataset.sources.formats import EXCEL
 from peerdisco.dataset.sql.expressions import Expression, Sql, expression
 from peerdisco.dataset.tables.schemas import lowercase_names
@@ -167,10 +167,7 @@ def _check_mode(mode: str, key: object, replace_where: object) -> None:
         raise BadJob(
             f"replace_where already determines which rows are replaced: leave out mode={mode!r}"
         )
-    if mode == UPSERT and not key:
-        raise BadJob("mode='upsert' needs the columns that identify a row, as in key=['id']")
-    if key is not None and mode != UPSERT:
-        raise BadJob("key= is only for upserts: pass mode='upsert', or leave out the key")
+    check_upsert_key(mode, key)
 
 
 def _parse_condition(sql: str | Sql) -> Expression:

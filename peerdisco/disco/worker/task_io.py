@@ -130,7 +130,7 @@ class StreamCombiner:
     ) -> None:
         streams = tuple(streams)
         if fd is None:
-            fd = _created(url) if task_output_stream in streams else open_input(url)
+            fd = open(url, "wb") if task_output_stream in streams else open_input(url)  # noqa: SIM115
         size = getattr(fd, "size", 0) if size is None else size
         self.fds = [fd, apply_streams(streams, fd, size, url, params)]
 
@@ -147,10 +147,6 @@ class StreamCombiner:
         for file in reversed(self.fds):
             if hasattr(file, "close"):
                 file.close()
-
-
-def _created(path: str) -> BinaryIO:
-    return open(path, "wb")
 
 
 DiscoPlainOut = PlainStream

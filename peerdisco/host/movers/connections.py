@@ -19,8 +19,8 @@ from contextlib import ExitStack, contextmanager
 from typing import TypeVar
 from weakref import WeakValueDictionary
 
-from peerdisco.host.movers.messages import LENGTH, Source
-from peerdisco_common.codec import decode
+from peerdisco.host.movers.messages import Source
+from peerdisco_common.codec import LENGTH, decode
 
 T = TypeVar("T")
 

@@ -13,13 +13,9 @@ untouched and can still use it.
 
 from __future__ import annotations
 
-import struct
-
 from peerdisco.spec.messages.bundle_messages import Member
 from peerdisco.spec.shuffle.moves import FileRange, WebRange
-from peerdisco_common.codec import Message, encode
-
-LENGTH = struct.Struct(">I")
+from peerdisco_common.codec import Message
 
 ORDER = b"o"
 """Starts an order. The order's socket is attached, followed by the file to write, if any."""
@@ -125,9 +121,3 @@ class Report(Message, frozen=True, array_like=True):
     error: str = ""
     rest: bytes = b""
     places: bytes = b""
-
-
-def encode_frame(message: object) -> bytes:
-    """Encode a message, and prefix it with its length."""
-    data = encode(message)
-    return LENGTH.pack(len(data)) + data

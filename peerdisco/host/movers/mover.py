@@ -38,13 +38,12 @@ from peerdisco.host.movers.messages import (
     Receive,
     Report,
     Setup,
-    encode_frame,
 )
 from peerdisco.host.movers.relay import relay
 from peerdisco.host.tls_contexts import create_peer_context
 from peerdisco.spec.disk_space import check_space
 from peerdisco.spec.shuffle.moves import PIECE_BYTES, FileRange, check_served
-from peerdisco_common.codec import BadMessage
+from peerdisco_common.codec import BadMessage, encode_frame
 
 REPORT_BYTES = 32 << 20
 REPORT_S = 0.5

@@ -21,7 +21,6 @@ from pathlib import Path
 from peerdisco.host.hardware.allowance import allowed_cores
 from peerdisco.host.movers.messages import (
     LEND,
-    LENGTH,
     ORDER,
     PING,
     RELAY,
@@ -34,7 +33,6 @@ from peerdisco.host.movers.messages import (
     Report,
     Setup,
     Source,
-    encode_frame,
 )
 from peerdisco.host.processes.variables import worker_variables
 from peerdisco.host.socket_pairs import connect_to_child
@@ -46,7 +44,7 @@ from peerdisco.spec.messages.bundle_messages import Member
 from peerdisco.spec.shuffle.moves import FileRange, MoversConfig, WebRange, Written
 from peerdisco_common.background import Spawn, background
 from peerdisco_common.backoff import Backoff
-from peerdisco_common.codec import BadMessage, decode
+from peerdisco_common.codec import LENGTH, BadMessage, decode, encode_frame
 
 logger = logging.getLogger(__name__)
 

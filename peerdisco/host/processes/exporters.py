@@ -9,7 +9,8 @@ from contextlib import asynccontextmanager, suppress
 
 from peerdisco.host.processes.variables import worker_variables
 from peerdisco.host.socket_pairs import connect_to_child
-from peerdisco.spec.messages.export_messages import FRAME_BYTES_MAX, LENGTH
+from peerdisco.spec.messages.export_messages import FRAME_BYTES_MAX
+from peerdisco_common.codec import LENGTH
 
 
 class HostExporter:

@@ -17,7 +17,7 @@ from typing import Generic, TypeVar
 import aiohttp
 
 from peerdisco.node.peers.links import Connect
-from peerdisco_common.background import Spawn, background
+from peerdisco_common.background import Spawn, background, try_set_result
 
 logger = logging.getLogger(__name__)
 
@@ -64,8 +64,7 @@ class Connection(abc.ABC):
 
     def start(self, socket: aiohttp.ClientWebSocketResponse, _spawn: Spawn) -> None:
         """Begin to use the opened socket. Spawned tasks end with the connection."""
-        if not self.opened.done():
-            self.opened.set_result(socket)
+        try_set_result(self.opened, socket)
 
     def fail(self, error: Exception) -> None:
         """Fail all pending requests because the connection was lost. The peer may have run them."""

@@ -39,7 +39,7 @@ from peerdisco.spec.shuffle.output_index import (
     entry_at,
     outputs_of,
 )
-from peerdisco_common.background import each
+from peerdisco_common.background import each, yield_once
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.urls import blob_id, blob_url
 from peerdisco_dht import Blobs
@@ -150,7 +150,7 @@ class OutputRestorer:
             index = await self._restore_from_blob(blob_id(stored.blob), stored.outcome, data)
         else:
             index = await self._restore_from_segments(stored.outcome, data)
-        await self._write(f"{target}/{INDEX}", _yield_once(index))
+        await self._write(f"{target}/{INDEX}", yield_once(index))
         return index
 
     async def _restore_from_blob(self, blob: str, outcome: Finished, data: str) -> bytes:
@@ -363,7 +363,3 @@ def _data_bytes(outcome: Finished) -> int:
 def _require_intact(is_intact: bool) -> None:
     if not is_intact:
         raise SegmentMissing(DAMAGED)
-
-
-async def _yield_once(data: bytes) -> AsyncIterator[bytes]:
-    yield data

@@ -15,8 +15,6 @@ from msgspec.structs import replace
 
 from peerdisco.node.schedules.state import Schedule
 
-PAUSE = "a newer release had held it or was running a backfill: check its tables before you resume"
-
 
 def from_stored_form(stored: Schedule) -> Schedule:
     """Put the hidden fields back, unless a node that ignores them has changed the schedule."""

@@ -14,7 +14,7 @@ from itertools import count
 
 from msgspec.structs import replace
 
-from peerdisco_common.codec import BadMessage, Message, decode, encode
+from peerdisco_common.codec import BadMessage, Message, decode, decode_or, encode
 from peerdisco_dht import Layout, Storage
 from peerdisco_gossip import Member, Membership
 
@@ -80,7 +80,11 @@ def exempt_tags(living: Iterable[Member], key: str) -> tuple[str, ...]:
 
     `key` is the metadata key under which the members in `living` announce those names.
     """
-    names = {name for member in living for name in _decode_names(member.metadata.get(key))}
+    names = {
+        name
+        for member in living
+        for name in decode_or(member.metadata.get(key), tuple[str, ...], ())
+    }
     return tuple(sorted(names)[:NAMES_MAX])
 
 
@@ -95,13 +99,6 @@ def find_losses(living: Iterable[Member], layout: Layout) -> Losses:
             announced.append(decode(value, Losses))
     losses = max(announced, key=lambda losses: (losses.given_up, losses.blobs, losses.is_searching))
     return replace(losses, is_searching=losses.is_searching or losses.given_up < len(layout.lost))
-
-
-def _decode_names(value: bytes | None) -> tuple[str, ...]:
-    try:
-        return decode(value, tuple[str, ...]) if value else ()
-    except BadMessage:
-        return ()
 
 
 def _shorten(name: str) -> str:

@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import logging
 import math
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, TypeVar, cast
@@ -199,7 +199,7 @@ class ReportFetcher:
                 for _ in range(min(CALLS_MAX, len(waiting))):
                     group.create_task(poll_waiting_nodes())
         silent = [member for member in members if member.id not in heard]
-        missing = _list_names([member for member in silent if _is_expected(member)])
+        missing = tuple(sorted(map(name_of, filter(_is_expected, silent))))
         found = History(step_s=step_s, until=until * step_s, points=total.points(), missing=missing)
         return found, (until + steps + SAMPLE_DELAY) * step_s - self._wall_time()
 
@@ -221,7 +221,3 @@ def _is_expected(member: Member) -> bool:
     if member.is_ephemeral:
         return member.state < MemberState.DEAD
     return member.state is not MemberState.LEFT or member.back_by is not None
-
-
-def _list_names(members: Sequence[Member]) -> tuple[str, ...]:
-    return tuple(sorted(map(name_of, members)))

@@ -18,7 +18,7 @@ from collections.abc import Iterable
 
 from peerdisco.node.status.facts import FACTS_KEY
 from peerdisco.node.status.outdated import is_outdated
-from peerdisco_common.codec import BadMessage, Message, decode
+from peerdisco_common.codec import Message, decode_or
 from peerdisco_dht import Layout
 from peerdisco_gossip import Member
 
@@ -62,10 +62,7 @@ def is_excluded(member: Member, layout: Layout) -> bool:
 
 @functools.lru_cache(CACHED_MAX)
 def _decode_side(value: bytes) -> Side:
-    try:
-        return decode(value, Side)
-    except BadMessage:
-        return Side()
+    return decode_or(value, Side, Side())
 
 
 def _shorten(nodes: Iterable[str]) -> tuple[str, ...]:

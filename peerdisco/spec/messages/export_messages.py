@@ -11,11 +11,9 @@ requests. The exporter therefore needs no token or address, and can read nothing
 from __future__ import annotations
 
 import re
-import struct
 
 from peerdisco_common.codec import Message
 
-LENGTH = struct.Struct(">I")
 READ_BYTES_MAX = 4 << 20
 FRAME_BYTES_MAX = 2 * READ_BYTES_MAX
 IMAGE_BYTES_MAX = 32 << 20

@@ -16,7 +16,7 @@ from peerdisco.spec.calls.call_limits import ASK_S
 from peerdisco.worker.calls.call import Call, Callee
 from peerdisco.worker.calls.classification import classify
 from peerdisco.worker.calls.core import DispatcherCore, State
-from peerdisco_common.background import Spawn, background, set_within
+from peerdisco_common.background import Spawn, background, loop_time, set_within
 from peerdisco_common.backoff import Backoff
 
 ASK_S_MIN = 0.02
@@ -58,10 +58,10 @@ class Dispatcher:
             self._host.soon(self._admit)
 
     def end_slice(self) -> None:
-        self._core.end_slice(_now())
+        self._core.end_slice(loop_time())
 
     def abandon(self) -> None:
-        self._core.abandon(_now())
+        self._core.abandon(loop_time())
         self._needs_grant.set()
 
     async def run(self) -> None:
@@ -92,17 +92,17 @@ class Dispatcher:
         core = self._core
         backoff = Backoff(2 * ASK_S_MIN, ASK_S)
         while core.state is not State.ENDED:
-            exchange = core.next_request(_now())
+            exchange = core.next_request(loop_time())
             self._needs_grant.clear()
             grant = await self._host.exchange(exchange.request)
             pause_s = backoff.next()
             if grant is None:
                 await asyncio.sleep(pause_s)
                 continue
-            core.take_results(exchange, grant, _now())
+            core.take_results(exchange, grant, loop_time())
             if exchange.request.is_last:
                 return
-            received_at = _now()
+            received_at = loop_time()
             if core.window.ready:  # a task whose results are all remembered builds nothing
                 await self._callee.build()
             core.take_permits(exchange, grant, received_at)
@@ -113,19 +113,19 @@ class Dispatcher:
                 pause_s = ASK_S_MIN
             if core.state is not State.STORING:
                 await asyncio.sleep(ASK_S_MIN)
-                wait_s = min(pause_s - ASK_S_MIN, core.store_in_s(_now()))
+                wait_s = min(pause_s - ASK_S_MIN, core.store_in_s(loop_time()))
                 await set_within(self._needs_grant, wait_s)
 
     def _admit(self) -> None:
         self._is_admission_scheduled = False
         while self._offered:
-            self._core.add(self._offered.popleft(), _now())
+            self._core.add(self._offered.popleft(), loop_time())
         self._after_event()
 
     def _after_event(self) -> None:
         self._dispatch()
         self._announce()
-        if self._core.needs_grant(_now()):
+        if self._core.needs_grant(loop_time()):
             self._needs_grant.set()
 
     def _dispatch(self) -> None:
@@ -163,9 +163,11 @@ class Dispatcher:
         except BaseException as error:
             if self._spawn is None:
                 raise
-            self._core.call_raised(batch, error, classify(error, self._host.wall_time()), _now())
+            self._core.call_raised(
+                batch, error, classify(error, self._host.wall_time()), loop_time()
+            )
         else:
-            self._core.call_returned(batch, stored, _now())
+            self._core.call_returned(batch, stored, loop_time())
         self._after_event()
 
     def _announce(self) -> None:
@@ -176,7 +178,3 @@ class Dispatcher:
         self._news_timer = None
         self._core.window.hand_over()
         self.news.set()
-
-
-def _now() -> float:
-    return asyncio.get_running_loop().time()

@@ -31,11 +31,6 @@ class Identity(NamedTuple):
     files: dict[str, str]
 
 
-def key_of(arguments: tuple[Any, ...]) -> bytes:
-    """Return the memoization key of a call's arguments, or raise Unkeyable if there is none."""
-    return identify(arguments).key
-
-
 def identify(arguments: tuple[Any, ...]) -> Identity:
     """Return the memoization key, library versions and file hashes of a call's arguments.
 

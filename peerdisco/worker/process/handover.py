@@ -16,17 +16,15 @@ from __future__ import annotations
 
 import os
 import socket
-import struct
 from typing import NamedTuple
 
 from peerdisco.spec.resources import Variables
-from peerdisco_common.codec import Message, decode, encode
+from peerdisco_common.codec import LENGTH, Message, decode, encode_frame
 
 REQUEST_BYTES_MAX = 4 << 20
 OWNER_VARIABLE = "PEERDISCO_TASKS_OF"
 """Marks the processes of tasks, so that the node can end them."""
 SYSTEM_CANNOT_FORK = "processes cannot be forked safely on this system"
-_LENGTH = struct.Struct(">I")
 
 
 class Descriptors(NamedTuple):
@@ -76,8 +74,7 @@ def send(
 
     The descriptors stay open in this process. Raises OSError if sending fails.
     """
-    body = encode(request)
-    data = _LENGTH.pack(len(body)) + body
+    data = encode_frame(request)
     sent = socket.send_fds(control, [data], list(descriptors or ()))
     control.sendall(data[sent:])
 
@@ -85,10 +82,10 @@ def send(
 def receive(control: socket.socket) -> tuple[ProcessRequest, Descriptors | None] | None:
     """Receive the next request and its descriptors, or return None if the socket is closed."""
     # The descriptors arrive with the first byte; read no more than the length with them.
-    head, descriptors, _, _ = socket.recv_fds(control, _LENGTH.size, len(Descriptors._fields))
+    head, descriptors, _, _ = socket.recv_fds(control, LENGTH.size, len(Descriptors._fields))
     if not head:
         return None
-    (size,) = _LENGTH.unpack(head + _exactly(control, _LENGTH.size - len(head)))
+    (size,) = LENGTH.unpack(head + _exactly(control, LENGTH.size - len(head)))
     assert size <= REQUEST_BYTES_MAX
     request = decode(_exactly(control, size), ProcessRequest)
     return request, Descriptors(*descriptors) if descriptors else None

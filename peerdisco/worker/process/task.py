@@ -19,7 +19,6 @@ import resource
 import select
 import shutil
 import socket
-import struct
 import sys
 import threading
 import time
@@ -78,7 +77,7 @@ from peerdisco.worker.process.subprocesses import pipe
 from peerdisco.worker.process.usage import time_imports, usage
 from peerdisco.worker.process.waits import WAITS
 from peerdisco.worker.service import Service
-from peerdisco_common.codec import decode
+from peerdisco_common.codec import LENGTH, decode
 
 if TYPE_CHECKING:
     from peerdisco.worker.process.event_loop import EventLoop
@@ -102,7 +101,6 @@ EXTRA_OOM_SCORE = b"1000"
 """The highest score, with which the kernel kills a task in an extra slot before other tasks."""
 
 _OOM_FILE = Path("/proc/self/oom_score_adj")
-_LENGTH = struct.Struct(">I")
 _uncounted_bytes: list[int] = []
 
 
@@ -388,7 +386,7 @@ class _TaskProcess:
     def _write(self, response: Response) -> None:
         frame = encode(response)
         with self._talking:
-            self._connection.sendall(_LENGTH.pack(len(frame)) + frame)
+            self._connection.sendall(LENGTH.pack(len(frame)) + frame)
 
     def _call(self, request: Response) -> bytes | None:
         """Send a request to the node, and return its response.
@@ -488,9 +486,9 @@ def _has_threads_or_children() -> bool:
 
 def _read_frame(source: BinaryIO) -> bytes | None:
     """Read the node's next frame, or return None if the node has closed the socket."""
-    head = source.read(_LENGTH.size)
-    if len(head) < _LENGTH.size:
+    head = source.read(LENGTH.size)
+    if len(head) < LENGTH.size:
         return None
-    (size,) = _LENGTH.unpack(head)
+    (size,) = LENGTH.unpack(head)
     assert size <= FRAME_BYTES_MAX
     return source.read(size)

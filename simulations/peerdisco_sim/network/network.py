@@ -55,8 +55,6 @@ class Traffic:
 
     datagrams_sent: int = 0
     datagrams_lost: int = 0
-    datagrams_delivered: int = 0
-    segments_sent: int = 0
     connections: int = 0
     bytes_sent: int = 0
 

@@ -198,7 +198,6 @@ class Connection:
                 return
             item = end.waiting.popleft()
             size = HEADER_BYTES + (len(item) if isinstance(item, bytes) else 0)
-            network.traffic.segments_sent += 1
             network.traffic.bytes_sent += size
             when = world.now + network.delay(source, target, size)
             retry_s = _RETRY_S_MIN

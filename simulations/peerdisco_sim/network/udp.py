@@ -193,7 +193,6 @@ def _arrive(packet: tuple[UdpTransport, SimNode, Address, Address, bytes]) -> No
     if sock.peer is not None and sock.peer != source:
         traffic.datagrams_lost += 1
         return
-    traffic.datagrams_delivered += 1
     world.record_wire(_WIRE_UDP, source[1], address[1] ^ node.number, data)
     sock.endpoint.receive(data, source)
 

@@ -65,4 +65,3 @@ class JobHistory(CallHistory):
 
 
 NOTHING = "nothing"
-History = AppendHistory | CallHistory

@@ -35,8 +35,6 @@ if TYPE_CHECKING:
 Undo = Callable[[], None]
 Params = Mapping[str, Any]
 Inflict = Callable[["Injector", list[str], Params], Undo | None]
-NEVER = -1.0
-"""The value of `back_s` that keeps a machine down at least until the recovery phase."""
 NODE_FAULTS = (
     "disk_read_only",
     "disk_stalled",

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from peerdisco.machine import Space
 from peerdisco.spec.disk_space import reserve_of
+from peerdisco_common.background import try_set_exception, try_set_result
 from peerdisco_sim.world.filesystem import FileSystem, Inode, check_path
 
 if TYPE_CHECKING:
@@ -222,11 +223,9 @@ class SimDisk:
             else:
                 step = next(call.steps)
         except StopIteration as end:
-            if not call.done.done():
-                call.done.set_result(end.value)
+            try_set_result(call.done, end.value)
         except Exception as error:
-            if not call.done.done():
-                call.done.set_exception(error)
+            try_set_exception(call.done, error)
         else:
             self._begin(call, step)
 

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from peerdisco.machine import Write
+from peerdisco_common.background import try_set_result
 from peerdisco_sim.world.disk import STALL_STEP_S, SimDisk
 
 if TYPE_CHECKING:
@@ -206,8 +207,7 @@ class SimStore:
         self._file.finish()
         batches, self._in_flight = self._in_flight, []
         for batch in batches:
-            if not batch.done.done():
-                batch.done.set_result(None)
+            try_set_result(batch.done, None)
         self._start()
 
     def _check_readable(self) -> None:

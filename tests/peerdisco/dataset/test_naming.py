@@ -5,7 +5,6 @@ from types import SimpleNamespace
 import pytest
 
 from peerdisco.client.names import DefaultName, unique_job_name
-from peerdisco.client.steps.current import Steps
 
 naming = pytest.importorskip("peerdisco.dataset.execution.naming")
 
@@ -62,8 +61,6 @@ def test_given_names_and_the_names_of_cached_queries_do_not_change(name_of):
     assert name_of("a.csv", cache="v3") == "dataset"
 
 
-def test_a_run_names_its_queries_unless_it_began_on_an_earlier_release(name_of, monkeypatch):
+def test_a_run_names_its_queries(name_of, monkeypatch):
     monkeypatch.setattr(naming, "current_run", lambda: "nightly@1:2:3")
     assert name_of("a.csv") == "dataset-nightly"
-    monkeypatch.setattr(Steps, "names_queries", False)
-    assert name_of("a.csv") == "dataset"

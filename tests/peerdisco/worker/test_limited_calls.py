@@ -16,7 +16,7 @@ from peerdisco import BadJob
 from peerdisco.client.call_limits import limits_of
 from peerdisco.client.items.item_job import check_item_options
 from peerdisco.worker.calls.classification import Cause, classify
-from peerdisco.worker.calls.keys import key_of
+from peerdisco.worker.calls.keys import identify
 from tests.provider import provider
 
 
@@ -62,6 +62,10 @@ def test_call_limits_apply_only_with_limit_options_or_an_async_function():
 async def with_aiohttp(url):
     async with aiohttp.ClientSession(raise_for_status=True) as session:
         await session.get(f"{url}/a?s=0")
+
+
+def key_of(arguments):
+    return identify(arguments).key
 
 
 def with_openai(url):

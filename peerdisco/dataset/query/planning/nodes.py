@@ -50,8 +50,8 @@ def add_step(step: Step, *inputs: Node) -> Node:
     node = build_node(step, *inputs)
     if node.schema is None:
         raise BadQuery(
-            f"{step}: this step needs the type of a CSV column that has no values in the sample. "
-            "Pass that type to read with schema="
+            f"{step}: this step needs the type of a column that no new file has values for. Pass "
+            "that type to read with schema="
         )
     return node
 

@@ -88,10 +88,7 @@ def delta_file_reader(
     `files` is None if the table has neither partitions nor deletions.
     """
     file = DataFile({}) if files is None else files[url]
-    try:
-        metadata = metadata_of(fd)
-    except pa.ArrowInvalid as error:
-        raise BadRow(f"{url} is not a whole Parquet file: {error}") from None
+    metadata = read_footer(fd, url)
     fields = [field for field in schema if columns is None or field.name in columns]
     in_file = (field for field in fields if field.name not in file.partition)
     names = _match_fields(in_file, metadata.schema.to_arrow_schema(), mapping)
@@ -125,6 +122,14 @@ def count_rows_before(fd: BinaryIO, url: str, options: Mapping[str, Any]) -> int
 
 
 vars(delta_file_reader)["peerdisco_rows_before"] = count_rows_before
+
+
+def read_footer(fd: BinaryIO, url: str) -> Any:
+    """Return the metadata of a table's Parquet file, or raise BadRow if it is incomplete."""
+    try:
+        return metadata_of(fd)
+    except pa.ArrowInvalid as error:
+        raise BadRow(f"{url} is not a whole Parquet file: {error}") from None
 
 
 def mask_of_split(

@@ -26,13 +26,16 @@ from pyiceberg.schema import Schema, prune_columns, visit_with_partner
 from pyiceberg.table.name_mapping import parse_mapping_from_json
 from pyiceberg.types import DoubleType, FloatType, StructType
 
-from peerdisco.dataflow.columns.footers import metadata_of
 from peerdisco.dataflow.columns.nesting import inner_arrays, with_inner_arrays
 from peerdisco.dataflow.columns.parquet import read_parquet
 from peerdisco.dataflow.columns.statistics import Bound, may_hold
-from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
-from peerdisco.dataset.sources.delta.reader import DataFile, count_rows_before, mask_of_split
+from peerdisco.dataset.sources.delta.reader import (
+    DataFile,
+    count_rows_before,
+    mask_of_split,
+    read_footer,
+)
 from peerdisco.dataset.tables.schemas import FILLER, conformed, unify_schemas
 from peerdisco.errors import BadQuery
 from peerdisco.functions.readers import BATCH_ROWS
@@ -96,10 +99,7 @@ def iceberg_file_reader(
     The partition values in `files` are keyed by the digits of their column's ID.
     """
     file = DataFile({}) if files is None else files[url]
-    try:
-        metadata = metadata_of(fd)
-    except pa.ArrowInvalid as error:
-        raise BadRow(f"{url} is not a whole Parquet file: {error}") from None
+    metadata = read_footer(fd, url)
     try:
         converter = _Converter(selection, columns, metadata.schema.to_arrow_schema(), file)
     except (TypeError, ValueError, UnsupportedPyArrowTypeException) as error:

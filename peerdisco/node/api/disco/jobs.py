@@ -34,6 +34,7 @@ from peerdisco.node.coordination.outputs import OutputReader
 from peerdisco.spec.job_names import PREFIX_CHARACTERS_MAX
 from peerdisco.spec.job_options import DISCO_PACK
 from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
+from peerdisco_common.background import loop_time
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.rest.disco_urls import calendar
 from peerdisco_common.rest.errors import ApiError, RangeNotSatisfiable
@@ -384,7 +385,7 @@ class _UnconfirmedJobs:
 
     def begin(self, digest: bytes, job: JobSpec, request: web.Request) -> None:
         """Record that a client is submitting `job`. `digest` is the hash of the submitted data."""
-        self._submissions[digest] = _Submission(job=job, request=request, began=_now())
+        self._submissions[digest] = _Submission(job=job, request=request, began=loop_time())
 
     def end(self, digest: bytes, request: web.Request, *, is_known: bool) -> None:
         """Forget a job submission whose request has ended, unless the client may retry it.
@@ -408,15 +409,11 @@ class _UnconfirmedJobs:
         if found is None or (found.request is not None and not _is_disconnected(found.request)):
             return None  # If the first request is still open, another client sent the same pack.
         del self._submissions[digest]
-        return found.job if _now() - found.began < RETRY_WINDOW_S else None
+        return found.job if loop_time() - found.began < RETRY_WINDOW_S else None
 
 
 def _is_disconnected(request: web.Request) -> bool:
     return request.transport is None or request.transport.is_closing()
-
-
-def _now() -> float:
-    return asyncio.get_running_loop().time()
 
 
 async def _mark_cleaned(storage: Storage, job: str) -> None:

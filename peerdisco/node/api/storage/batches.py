@@ -17,9 +17,8 @@ from peerdisco.node.api.storage.blobs import (
     UPLOAD_OPTIONS,
     BlobsApi,
     parse_ids,
-    yield_once,
 )
-from peerdisco_common.background import each
+from peerdisco_common.background import each, yield_once
 from peerdisco_common.rest.errors import ApiError, BadRequest
 from peerdisco_common.rest.messages import (
     BATCH_PATH,

@@ -27,7 +27,7 @@ from peerdisco.node.api.storage.bodies import read_blob_pieces
 from peerdisco.node.api.storage.packs import has_pack
 from peerdisco.node.api.storage.relays import relay_if_large
 from peerdisco.node.api.storage.uploads import Uploads
-from peerdisco_common.background import each
+from peerdisco_common.background import each, yield_once
 from peerdisco_common.rest import messages
 from peerdisco_common.rest.errors import (
     ApiError,
@@ -437,11 +437,6 @@ def _require_utf8(text: bytes) -> bytes:
             f"the text is encoded in {encoding.upper()}: send UTF-8, or use `peerdisco ddfs chunk`"
         )
     return text.removeprefix(BOM_UTF8)
-
-
-async def yield_once(data: bytes) -> AsyncIterator[bytes]:
-    """Turn bytes into a stream of one piece."""
-    yield data
 
 
 async def write_piece(response: web.StreamResponse, piece: bytes) -> None:

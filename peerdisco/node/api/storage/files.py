@@ -23,10 +23,11 @@ from peerdisco.dataflow.texts.csv_parts import Layout
 from peerdisco.dataflow.texts.decoding import utf8
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, START_BYTES_MAX, LinesWriter
 from peerdisco.node.api.failures import translate_storage_errors
-from peerdisco.node.api.storage.blobs import BlobsApi, yield_once
+from peerdisco.node.api.storage.blobs import BlobsApi
 from peerdisco.node.api.storage.chunks import CHUNK_BYTES
 from peerdisco.node.api.storage.tags import TagsApi
 from peerdisco.spec.writing.table_folders import PARQUET
+from peerdisco_common.background import yield_once
 from peerdisco_common.rest.errors import (
     ApiError,
     BadRequest,

@@ -24,6 +24,7 @@ from aiohttp import web
 
 from peerdisco.machine import Movers
 from peerdisco.node.api.storage.bodies import count_body_bytes, read_blob_pieces, stop_mover
+from peerdisco_common.background import try_set_exception
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.rest.errors import BadRequest, Conflict, NotFound, TooSlow, Unavailable
 from peerdisco_common.rest.messages import UPLOAD_HEADER, BlobView
@@ -53,8 +54,7 @@ class _Delivery:
     response: asyncio.Future[BlobView]
 
     def fail(self, reason: Exception) -> None:
-        if not self.response.done():
-            self.response.set_exception(reason)
+        try_set_exception(self.response, reason)
 
 
 @dataclass(slots=True, eq=False)

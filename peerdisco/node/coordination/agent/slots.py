@@ -42,6 +42,7 @@ from peerdisco.node.coordination.agent.ledger import Holder, Ledger
 from peerdisco.node.coordination.scheduling.config import Policy
 from peerdisco.node.coordination.scheduling.placement import ONE_SLOT, is_sufficient
 from peerdisco.spec.resources import reserved
+from peerdisco_common.background import try_set_result
 
 STALE_RANKS_MAX = 64
 """How many outdated ranks a line's heap may contain, in addition to one per waiting claim."""
@@ -406,7 +407,9 @@ class SlotQueue:
         self._waiting.setdefault(key, OrderedDict())[attempt] = admission
         self.admit()
         timer = (
-            loop.call_later(wait_s, _expire, admission) if wait_s and not admission.done() else None
+            loop.call_later(wait_s, try_set_result, admission, None)
+            if wait_s and not admission.done()
+            else None
         )
         try:
             return await admission
@@ -474,8 +477,3 @@ class SlotQueue:
                 if not self.waits_for_runs(need):
                     free.hold(need)
         return None
-
-
-def _expire(waiting: asyncio.Future[Holder | None]) -> None:
-    if not waiting.done():
-        waiting.set_result(None)

@@ -79,7 +79,14 @@ from peerdisco.node.status.pauses import Fault
 from peerdisco.spec.calls.call_limits import CallResponse
 from peerdisco.spec.messages.bundle_messages import BundleContents
 from peerdisco.spec.messages.task_messages import Finished, MoreInputs, TaskError
-from peerdisco_common.background import Bell, Spawn, background
+from peerdisco_common.background import (
+    Bell,
+    Spawn,
+    background,
+    loop_time,
+    try_set_exception,
+    try_set_result,
+)
 from peerdisco_dht.calls import NOTHING, Nothing
 
 logger = logging.getLogger(__name__)
@@ -223,7 +230,7 @@ class Coordinator:
         core = await self._wait_for_core()
         # A kill while output files are being moved into place could leave half of them moved.
         if core.must_delay_kill(self._ports.wall_time()):
-            await self._wait_until(lambda: core.has_ended, _now() + self._config.settle_s)
+            await self._wait_until(lambda: core.has_ended, loop_time() + self._config.settle_s)
             self._raise_if_deposed()
             if not core.has_ended:
                 raise Deposed("the job is committing its output")
@@ -233,7 +240,7 @@ class Coordinator:
             await self._finalizer.kill(cause)
         except RAFT_ERRORS:
             raise Deposed from None
-        await self._wait_until(self._view.has_ended, _now() + self._config.settle_s)
+        await self._wait_until(self._view.has_ended, loop_time() + self._config.settle_s)
         if not self._view.has_ended():  # The job was ready before, and still looks active.
             raise Deposed(self._finalizer.stall_reason)
         return NOTHING
@@ -241,7 +248,9 @@ class Coordinator:
     async def wait_until_resumable(self) -> Nothing:
         """Wait until the ended job's finished tasks are saved for resuming. Raises Deposed."""
         finalizer = self._finalizer
-        await self._wait_until(lambda: finalizer.has_saved_tasks, _now() + self._config.settle_s)
+        await self._wait_until(
+            lambda: finalizer.has_saved_tasks, loop_time() + self._config.settle_s
+        )
         if not finalizer.has_saved_tasks:
             raise Deposed("the job's finished tasks are not stored yet")
         return NOTHING
@@ -253,7 +262,7 @@ class Coordinator:
         Deposed.
         """
         core = await self._wait_for_core()
-        if not core.queue_heartbeat(node, heartbeat, _now()):
+        if not core.queue_heartbeat(node, heartbeat, loop_time()):
             return HeartbeatResponse()
         self.progress.on_heartbeat(node, heartbeat)
         for step in self.progress.find_slow_steps(node, core.draft):
@@ -310,7 +319,7 @@ class Coordinator:
         core = await self._wait_for_core()
         state = self._replica.state
         count_unfinished = partial(count_unfinished_producers, state, request.stage)
-        now = _now()
+        now = loop_time()
         wait_s = self._config.inputs_wait_s
         # Let some inputs accumulate, so that a thousand attempts do not ask at every commit.
         pace_s = min(wait_s, self._config.status_pace_s * len(state.attempts) / PACED_ATTEMPTS)
@@ -322,7 +331,7 @@ class Coordinator:
             return new_inputs
         # Nothing new has arrived. The missing producers may be waiting for this very slot, in which
         # case the attempt must yield it to avoid a deadlock.
-        is_slot_claimed = core.claim_slot(node, request.stage, _now())
+        is_slot_claimed = core.claim_slot(node, request.stage, loop_time())
         return replace(new_inputs, must_yield=new_inputs.must_yield or is_slot_claimed)
 
     async def exchange_calls(self, call: CallsAsked) -> CallResponse:
@@ -352,10 +361,10 @@ class Coordinator:
         """Return newly finished batches, waiting up to the request's timeout. Raises Deposed."""
         await self._wait_for_core()
         has_news = partial(self._view.has_new_batches, request)
-        deadline = _now() + min(request.timeout_s, self._config.status_wait_max_s)
+        deadline = loop_time() + min(request.timeout_s, self._config.status_wait_max_s)
         await self._wait_until(lambda: has_news() or bool(self._replica.state.lacks), deadline)
         # The client should hear soon that no node fits, but must not poll in a busy loop.
-        await self._wait_until(has_news, min(deadline, _now() + self._config.settle_s))
+        await self._wait_until(has_news, min(deadline, loop_time() + self._config.settle_s))
         if not has_news():
             await self._confirm_leadership()
         return self._build_batch_page(request)
@@ -375,7 +384,7 @@ class Coordinator:
 
         Raises Deposed.
         """
-        now = _now()
+        now = loop_time()
         deadline = now + min(request.timeout_s, self._config.status_wait_max_s)
         # A leader that has committed nothing yet may lack its predecessor's last commit.
         await self._wait_until(self._knows_status, max(deadline, now + self._config.settle_s))
@@ -387,7 +396,7 @@ class Coordinator:
         # Wait for further changes, so that a large job does not send its status at every commit.
         tasks = sum(len(stage.tasks) for stage in self._replica.state.stages)
         pace_s = self._config.status_pace_s * max(1.0, tasks / PACED_TASKS)
-        await self._wait_until(self._view.has_ended, min(_now() + pace_s, deadline))
+        await self._wait_until(self._view.has_ended, min(loop_time() + pace_s, deadline))
         # A deposed leader may not know it yet, and would report a stale status. A job that has
         # visibly ended cannot change, so it needs no confirmation.
         if not self._replica.state.ended or self._finalizer.is_saving:
@@ -414,7 +423,7 @@ class Coordinator:
     async def _wait_until(self, condition: Callable[[], bool], deadline: float) -> None:
         """Wait until `condition` is true, the deadline passes, or this node is deposed."""
         while not condition() and not self._deposed.is_set():
-            remaining_s = deadline - _now()
+            remaining_s = deadline - loop_time()
             if remaining_s <= 0:
                 return
             has_changed = await self._changed.wait(remaining_s)
@@ -491,7 +500,7 @@ class Coordinator:
             draft=self._replica.state.draft(),
             locate=self._locate,
             config=self._config,
-            now=_now(),
+            now=loop_time(),
             name_of=self._ports.members.name_of,
             capacities=self._ports.members.capacities,
         )
@@ -571,7 +580,7 @@ class Coordinator:
         # not include, so they must wait for the next turn.
         waiters = self._commit_waiters
         self._commit_waiters = []
-        now = _now()
+        now = loop_time()
         alive = self._ports.members.alive()
         wall = self._ports.wall_time()
         self._refresh_eligibility(core, alive, now)
@@ -594,8 +603,7 @@ class Coordinator:
             self._commit_waiters.extend(waiters)
         else:
             for waiter in waiters:
-                if not waiter.done():
-                    waiter.set_result(None)
+                try_set_result(waiter, None)
         for response in decisions.responses:
             self._respond(response)
         if summing is not None:
@@ -680,8 +688,7 @@ class Coordinator:
         if waiting is None or waiting.session != due.session or waiting.number != due.number:
             return
         del self._waiting_heartbeats[due.node]
-        if not waiting.response.done():
-            waiting.response.set_result(due.response)
+        try_set_result(waiting.response, due.response)
 
     async def _wait_for_core(self) -> CoordinatorCore:
         """Wait until this node has caught up with the Raft log, and return the `CoordinatorCore`.
@@ -713,11 +720,9 @@ class Coordinator:
         """Raise Deposed in all handlers that are waiting for a commit or a heartbeat response."""
         self.depose()
         for waiter in self._commit_waiters:
-            if not waiter.done():
-                waiter.set_exception(Deposed())
+            try_set_exception(waiter, Deposed())
         for heartbeat in self._waiting_heartbeats.values():
-            if not heartbeat.response.done():
-                heartbeat.response.set_exception(Deposed())
+            try_set_exception(heartbeat.response, Deposed())
         self._commit_waiters.clear()
         self._waiting_heartbeats.clear()
 
@@ -786,7 +791,3 @@ def _iterate_logged_results(events: Sequence[LogEvent]) -> Iterator[bytes]:
     for event in events:
         if isinstance(event, AttemptEnded) and isinstance(event.outcome, Finished):
             yield from event.outcome.logged_results
-
-
-def _now() -> float:
-    return asyncio.get_running_loop().time()

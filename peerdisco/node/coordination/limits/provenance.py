@@ -79,7 +79,10 @@ class Provenance:
             )
         if changes or self._predates_notes:
             cause = changes or "Python or a library, whose earlier versions were not recorded"
-            self._show(f"{problem}{cause}. The function is now called for them")
+            self._warn(
+                f"{SERVER_WARNING}{self._limits.function}: {problem}{cause}. "
+                "The function is now called for them"
+            )
         for library, version in request.versions:
             self._versions.setdefault(library, set())
             self._versions[library].add(version)
@@ -102,6 +105,3 @@ class Provenance:
             VERSIONS_NOTE: encode_note(self._old_versions | versions),
         }
         return {key: text for key, text in notes.items() if text != self.written.get(key, "{}")}
-
-    def _show(self, text: str) -> None:
-        self._warn(f"{SERVER_WARNING}{self._limits.function}: {text}")

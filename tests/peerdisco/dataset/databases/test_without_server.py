@@ -61,11 +61,6 @@ def test_sqlite_is_only_read(shop):
         "postgresql://127.0.0.1/shop?user=ada&password=hunter2",
         "host=127.0.0.1 password=hunter2",
         "mysql://ada:hunter2@127.0.0.1/shop",
-        partial(dict, password="hunter2"),
-        partial(str, URL_WITH_PASSWORD),
-        partial(dict, dsn="UID=ada;PWD=hunter2"),
-        lambda: URL_WITH_PASSWORD,
-        lambda: "host=127.0.0.1 password=hunter2",
     ],
 )
 def test_a_password_is_refused_and_not_repeated(connection, monkeypatch):

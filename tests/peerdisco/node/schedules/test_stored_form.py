@@ -4,12 +4,13 @@ import pytest
 from msgspec.structs import replace
 
 from peerdisco.node.schedules.state import Definition, Hidden, Hold, Interval, Run, Schedule
-from peerdisco.node.schedules.stored_form import PAUSE, from_stored_form
+from peerdisco.node.schedules.stored_form import from_stored_form
 from peerdisco_common.codec import decode, encode
 from peerdisco_common.rest.schedules import Cause, RunState
 
 pytestmark = pytest.mark.ci
 
+PAUSE = "a newer release had held it or was running a backfill: check its tables before you resume"
 DEFINITION = Definition("", "", "", "", "", "UTC", "")
 
 
