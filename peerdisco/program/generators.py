@@ -78,6 +78,12 @@ class SentGenerators:
         return is_watched
 
 
+def is_generator(value: object) -> bool:
+    """Return True for a random number generator."""
+    names = (f"{base.__module__}.{base.__name__}" for base in type(value).__mro__)
+    return not GENERATOR_CLASSES.isdisjoint(names)
+
+
 def reduce_watched(generator: object) -> tuple[Any, ...]:
     """Return the reduce tuple with which a task loads a generator that it must not draw from."""
     return load_watched, _take_apart(generator)
@@ -112,7 +118,8 @@ def check_generators() -> None:
             f"the task has drawn from a random number generator ({type(drawn[0]).__name__}) that "
             "your program created. Every task receives a copy of it, and would draw the same "
             "numbers. Create the generator inside the function, or seed it there before you draw, "
-            "with a seed that differs for each item. Give a model an integer as its random_state"
+            "with a seed that differs for each item, or pass each item its own generator. Give a "
+            "model an integer as its random_state"
         )
 
 

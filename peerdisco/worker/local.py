@@ -35,8 +35,8 @@ from peerdisco.dataflow.segments import Segment
 from peerdisco.functions.task import ANY
 from peerdisco.jobpack import Payload
 from peerdisco.messages import WIRE, Input, JobSpec
+from peerdisco.program.generators import is_generator
 from peerdisco.program.per_process import Objects
-from peerdisco.program.pickling import shared_generators
 from peerdisco.spec.bad_records import (
     COUNTER,
     LISTED_MAX,
@@ -459,6 +459,9 @@ class _ParamsCopier:
     def load(self, data: bytes, modules: tuple[str, ...], /) -> Any:
         del data, modules
         with suppress(TypeError):  # what cannot be copied, such as a lock, is shared
-            shared = {id(generator): generator for generator, *_ in shared_generators()}
-            return copy.deepcopy(self._params, shared)
+            copies: dict[int, Any] = {}
+            params = copy.deepcopy(self._params, copies)
+            # The tasks share each generator, because copies would all draw the same numbers.
+            shared = {id(part): part for part in copies.get(id(copies), ()) if is_generator(part)}
+            return copy.deepcopy(self._params, shared) if shared else params
         return self._params

@@ -23,7 +23,6 @@ from peerdisco.dataset.plan.hints import (
     about_column_types,
     about_dates_in_strings,
     about_missing_column,
-    about_parsed_dates,
 )
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, is_idle_load, walk
@@ -392,8 +391,6 @@ def _explain_error(message: str, step: Step, inputs: tuple[pa.Schema, ...]) -> I
         yield from about_missing_column(missing[1], known, step)
     elif re.search(r"""[&|~]"?\(BOOLEAN""", message):
         yield "In a SQL condition, write AND, OR and NOT instead of &, | and ~."
-    elif hint := about_parsed_dates(message):
-        yield message + hint
     else:
         names = (name for side in range(len(inputs)) for name in step.reads(side))
         yield about_column_types(message, inputs, names)

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, map_sources, walk
-from peerdisco.dataset.plan.origins import find_origins
-from peerdisco.dataset.plan.python_steps import ColumnFunction, Function
 from peerdisco.dataset.plan.reshaping import Drop, Rename
 from peerdisco.dataset.plan.sql_steps import Project, SqlStep, Step
 from peerdisco.dataset.sources.doubts import Doubt, describe_doubts
@@ -19,6 +17,8 @@ from peerdisco.errors import BadQuery
 
 if TYPE_CHECKING:
     from peerdisco.dataset.sources.source import Source
+
+_COALESCING = frozenset({"operator_coalesce", "ifnull"})
 
 
 def check_doubts(root: Node, outputs: RequiredColumns = None) -> None:
@@ -54,25 +54,24 @@ def _list_doubtful_sources(root: Node) -> list[Source]:
 
 
 def _find_doubts(root: Node, outputs: RequiredColumns) -> list[Doubt]:
-    if not _list_doubtful_sources(root):
+    doubts = {
+        name: doubt
+        for source in _list_doubtful_sources(root)
+        for name, doubt in source.doubts.items()
+    }
+    if not doubts:
         return []
-    needs = list(trace_needs(root, outputs))
-    doubts = [
+    if outputs is None and any(doubt.may_be_copied for doubt in doubts.values()):
+        names = list_possible_columns(root)[root]
+        pairs = (name for name, doubt in doubts.items() if doubt.other_names & names)
+        outputs = names - {name for name in pairs if doubts[name].may_be_copied}
+    needs = trace_needs(root, outputs, {name: doubt.other_names for name, doubt in doubts.items()})
+    return [
         doubt
-        for node, _, wanted in needs
+        for node, wanted in needs.items()
         for name, doubt in (node.source.doubts.items() if node.source else ())
         if name in wanted
     ]
-    if not any(doubt.other_names for doubt in doubts):
-        return doubts
-    columns = list_possible_columns(root)
-    alone = set(_find_used_alone(root, columns[root] if outputs is None else outputs, is_copy=True))
-    for node, step, _ in needs:
-        is_function = isinstance(step, Function) and not isinstance(step, ColumnFunction)
-        for side, child in enumerate(node.inputs):
-            names = _list_computed_columns(step, side, columns[child])
-            alone.update(_find_used_alone(child, names, may_combine=not is_function))
-    return [doubt for doubt in doubts if not doubt.other_names or doubt in alone]
 
 
 def list_possible_columns(root: Node) -> dict[Node, frozenset[str]]:
@@ -93,17 +92,19 @@ def list_possible_columns(root: Node) -> dict[Node, frozenset[str]]:
     return columns
 
 
-def trace_needs(root: Node, outputs: RequiredColumns) -> Iterator[tuple[Node, Step, set[str]]]:
-    """Yield each node, the part of its step that matters, and the columns that are needed of it.
+def trace_needs(
+    root: Node, outputs: RequiredColumns, other_names: Mapping[str, frozenset[str]] | None = None
+) -> dict[Node, set[str]]:
+    """Return the columns of each node that a query needs for some or all of its outputs.
 
     If `outputs` is not None, every computed column counts as needed, and only copies are left out.
+    A renamed column is not needed where `coalesce` combines it with one of its `other_names`.
     """
     columns = list_possible_columns(root)
     wanted: dict[Node, set[str]] = {node: set() for node in columns}
     wanted[root].update(columns[root] if outputs is None else outputs)
     for node in reversed(columns):
         step = _without_unused_results(node.step, wanted[node], keeps_computed=outputs is not None)
-        yield node, step, wanted[node]
         for side, child in enumerate(node.inputs):
             needed = step.needs(side, wanted[node])
             names = columns[child] if needed is None else lowercase_names(needed)
@@ -112,7 +113,18 @@ def trace_needs(root: Node, outputs: RequiredColumns) -> Iterator[tuple[Node, St
                 used = wanted[node] | lowercase_names(step.where.columns if step.where else ())
                 shared = columns[node.inputs[1 - side]] - lowercase_names(step.reads(side))
                 names -= {name for name in shared if name + step.suffix.lower() * side not in used}
+            if other_names and needed is not None and isinstance(step, SqlStep):
+                passed = filter(step.keeps, wanted[node])
+                names -= _find_combined(step.uses(side), other_names).difference(passed)
             wanted[child] |= names
+    return wanted
+
+
+def _find_combined(uses: Sequence[Use], other_names: Mapping[str, frozenset[str]]) -> set[str]:
+    """Return the renamed columns that are used only in `coalesce`, along with another name."""
+    alone = lowercase_names(use.column for use in uses if _COALESCING.isdisjoint(use.within))
+    combined = lowercase_names(use.column for use in uses) - alone
+    return {name for name in combined if not combined.isdisjoint(other_names.get(name, ()))}
 
 
 def _without_unused_results(step: Step, wanted: Collection[str], *, keeps_computed: bool) -> Step:
@@ -128,28 +140,3 @@ def _without_unused_results(step: Step, wanted: Collection[str], *, keeps_comput
             used |= lowercase_names((name, *result.columns))
     results = {name: value for name, value in step.results.items() if name.lower() in used}
     return replace(step, results=results)
-
-
-def _list_computed_columns(step: Step, side: int, every: Collection[str]) -> Iterable[str]:
-    """Return the input columns that a step does more with than pass them on."""
-    if isinstance(step, Project):
-        computed = (result for result in step.expressions if not result.is_column)
-        return [name for result in computed for name in result.columns]
-    if isinstance(step, Rename):
-        return ()
-    needed = step.needs(side, ())
-    return every if needed is None else needed
-
-
-def _find_used_alone(
-    node: Node, names: Iterable[str], *, may_combine: bool = True, is_copy: bool = False
-) -> Iterator[Doubt]:
-    """Yield the doubts about the renamed columns in `names` whose other name is not among them."""
-    origins = [origin for name in names for origin in find_origins([node], Use(name))]
-    combined = {origin.name.lower() for origin in origins if may_combine}
-    for source, name, _ in origins:
-        doubt = source.doubts.get(name.lower())
-        if doubt and (
-            doubt.other_names.isdisjoint(combined) or (is_copy and not doubt.may_be_copied)
-        ):
-            yield doubt

@@ -55,13 +55,6 @@ def suggest_json_column(error: Exception, query: Node) -> None:
             error.args = (message.replace(missing[0], missing[0][:-1] + hint, 1),)
 
 
-def about_parsed_dates(message: str) -> str:
-    """Return a hint if DuckDB's message says that a date was parsed again, or else ""."""
-    if not re.search(r"strptime\"?\((DATE|TIMESTAMP)", message):
-        return ""
-    return "\nThis value is already a date or a timestamp, so use it without strptime."
-
-
 def about_dates_in_strings(message: str, step: Step, inputs: Sequence[pa.Schema]) -> Iterator[str]:
     """Yield a hint if DuckDB's message says that a string column was used as a date."""
     if "VARCHAR" not in message or not re.search(r"\b(DATE|TIMESTAMP)", message):

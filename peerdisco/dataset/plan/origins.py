@@ -1,8 +1,8 @@
-"""Traces a column of a plan back to the columns of sources that its values come from."""
+"""Traces the strings of a column back to the sources and Python functions that they come from."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from itertools import dropwhile
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -24,39 +24,18 @@ CHOOSING = MOVING | {"min", "max", "operator_coalesce", "ifnull", "nullif", "if"
 
 
 class Origin(NamedTuple):
-    """A column of a source, and the path of nested fields within it."""
+    """A column of a source or of a function's result, and the path of nested fields within it."""
 
-    source: Source
+    source: Source | None
     name: str
     keys: tuple[str | None, ...]
 
 
-def find_origins(
-    nodes: Iterable[Node], use: Use, functions: Collection[str] = ()
-) -> Iterator[Origin]:
-    """Yield the origins of an output column of some nodes.
-
-    Without `functions`, only copies are followed. Otherwise, only strings are followed, including
-    through these SQL functions.
-    """
-    ends = _trace(nodes, use, functions)
-    return (Origin(node.source, name, keys) for node, name, keys in ends if node.source)
-
-
-def find_python_steps(
-    nodes: Iterable[Node], use: Use, functions: Collection[str]
-) -> list[tuple[Node, str]]:
-    """Return the Python functions whose strings reach a column, and their name for that column.
+def find_origins(nodes: Iterable[Node], use: Use) -> Iterator[Origin]:
+    """Yield the origins of the strings in an output column of some nodes.
 
     A function with `schema=` is left out, because the user has chosen its types.
     """
-    return [(node, name) for node, name, _ in _trace(nodes, use, functions) if not node.source]
-
-
-def _trace(
-    nodes: Iterable[Node], use: Use, functions: Collection[str]
-) -> Iterator[tuple[Node, str, tuple[str | None, ...]]]:
-    """Follow a column back to sources and to Python functions."""
     pending = [(node, use.column, use.keys) for node in nodes]
     visited = set()
     while pending:
@@ -70,13 +49,13 @@ def _trace(
                 continue
             field = find_field(node.schema, name)
             name = field.name
-            if functions and field.type != pa.string() and not pa.types.is_nested(field.type):
+            if field.type != pa.string() and not pa.types.is_nested(field.type):
                 continue
         if node.source or (isinstance(step, Function) and step.computes(name)):
-            yield node, name, keys
+            yield Origin(node.source, name, keys)
             continue
         for child, earlier in _list_inputs(node, name):
-            if all(function in functions for function in earlier.within):
+            if CHOOSING.issuperset(earlier.within):
                 pending.append((child, earlier.column, (*earlier.keys, *keys)))
 
 
@@ -101,10 +80,8 @@ def _list_inputs(node: Node, name: str) -> Iterator[tuple[Node, Use]]:
             yield node if is_result else child, use
 
 
-def list_ordered_columns(
-    node: Node, functions: Collection[str]
-) -> Iterator[tuple[list[Node], Use]]:
-    """Yield the input columns whose order a step depends on, even after some SQL functions.
+def list_ordered_columns(node: Node) -> Iterator[tuple[list[Node], Use]]:
+    """Yield the input columns whose order a step depends on, even after choosing among them.
 
     Each comes with the inputs that may have it, and with the ordering operation first in `within`.
     """
@@ -115,7 +92,7 @@ def list_ordered_columns(
     if isinstance(step, Join) and step.where:
         uses += ((list_owners(node, use), use) for use in step.where.uses)
     for inputs, use in uses:
-        rest = tuple(dropwhile(lambda word: word in functions and word not in ORDERING, use.within))
+        rest = tuple(dropwhile(lambda word: word in CHOOSING and word not in ORDERING, use.within))
         if rest[:1] and rest[0] in ORDERING:
             yield (
                 inputs if isinstance(step, Join) else list_owners(node, use),

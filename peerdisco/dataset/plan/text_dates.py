@@ -23,7 +23,6 @@ from peerdisco.dataset.plan.origins import (
     CHOOSING,
     Origin,
     find_origins,
-    find_python_steps,
     list_ordered_columns,
     list_owners,
 )
@@ -70,7 +69,7 @@ class _Column(NamedTuple):
         return ".".join(filter(None, [self.use.column, *self.use.keys]))
 
     def find_origins(self) -> Iterator[Origin]:
-        return find_origins(self.owners, self.use, CHOOSING)
+        return find_origins(self.owners, self.use)
 
 
 class _Comparison(NamedTuple):
@@ -94,7 +93,7 @@ def check_text_dates(root: Node) -> Node:
         if isinstance(node.step, SqlStep):
             for comparison in _find_comparisons(node, node.step):
                 checker.check_comparison(node, comparison)
-            for owners, use in list_ordered_columns(node, CHOOSING):
+            for owners, use in list_ordered_columns(node):
                 checker.check_order(node, _Column(owners, use))
     return checker.guards.insert(root)
 
@@ -115,6 +114,8 @@ class _Checker:
         """Return some values of a column. Most strings in Parquet are not worth a request."""
         values = []
         for source, name, keys in column.find_origins():
+            if source is None:
+                continue
             rows: Iterable[Any] = source.folders.values()
             if source.sample_rows:
                 rows = self._call(source.sample_rows)
@@ -128,7 +129,7 @@ class _Checker:
 
     def check_order(self, node: Node, column: _Column) -> None:
         values = self.sample(column, opens_parquet=True)
-        is_json = any(origin.source.sample_rows for origin in column.find_origins())
+        is_json = any(source and source.sample_rows for source, *_ in column.find_origins())
         if is_json and values and all(_AMOUNT.fullmatch(str(value)) for value in values):
             raise BadQuery(
                 f"{node.step}: {column.name!r} contains strings such as {values[0]!r}, which would "
@@ -167,8 +168,7 @@ class _Checker:
         problem = f"{column.name!r} contains times in another format, such as {{}}. {_REMEDY}"
         for child in column.owners if wanted.is_iso else ():
             own = _Column([child], column.use)
-            is_unseen = any(origin.source.sample_rows for origin in own.find_origins())
-            is_unseen |= bool(find_python_steps([child], column.use, CHOOSING))
+            is_unseen = any(not source or source.sample_rows for source, *_ in own.find_origins())
             # Of two inputs whose columns are unknown, one may lack the column.
             if is_unseen and (len(column.owners) == 1 or self.sample(own)):
                 right = wanted.to_regex(is_start=is_start)

@@ -20,8 +20,8 @@ class Doubt:
         reason: The rest of a sentence that begins with the column's name.
         kind: The most likely entry for `schema=`, if the column needs one.
         markers: The values that `null_values=` would have to list.
-        other_names: The lowercase names that the column may have in other files. A step that uses
-            one of them too loses no rows.
+        other_names: The lowercase names that the column may have in other files. Their `coalesce`
+            loses no rows.
         may_be_copied: Whether a result may contain the column beside its other name.
     """
 

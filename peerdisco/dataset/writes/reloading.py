@@ -11,9 +11,10 @@ its interval. Such a write may therefore remove only the rows that the same run 
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Iterable
-from datetime import UTC, date
+from datetime import UTC
 
 import pyarrow as pa
 
@@ -72,7 +73,7 @@ def is_filtered_by_interval(rows: Node) -> bool:
 def list_whole_tables(rows: Node) -> set[str]:
     """Return the IDs of the tables that a query reads.
 
-    The set also contains "" if the query has other input, or selects only the rows since the day on
+    The set also contains "" if the query has other input, or selects rows by a day since that on
     which the run's interval begins.
     """
     tables = set()
@@ -90,13 +91,14 @@ def _selects_recent_rows(node: Node) -> bool:
     start = find_bounds()[0]
     if start is None or not isinstance(node.step, Filter) or node.schema is None:
         return False
-    first_day = min(start.date(), start.astimezone(UTC).date())
-    return any(
-        "<" not in operator
-        and isinstance(bound, date)
-        and bound.toordinal() >= first_day.toordinal()
-        for _, operator, bound in implied_bounds(node.step.condition, node.schema)
+    first_day = min(start.date(), start.astimezone(UTC).date()).isoformat()
+    bounds = implied_bounds(node.step.condition, node.schema)
+    upper_bounds = " ".join(str(bound) for _, operator, bound in bounds if "<" in operator)
+    mentioned, harmless = (
+        [day for day in re.findall(r"\d{4}-\d\d-\d\d", text) if day >= first_day]
+        for text in (node.step.condition.text, upper_bounds)
     )
+    return len(mentioned) > len(harmless)
 
 
 def check_counts(

@@ -93,7 +93,11 @@ def check(guard: str, present: Collection[str], new: Iterable[str] | None, last_
         by_partition = any(part.folder for part in parts)
         raise Refusal(
             f"{REFUSAL}rows that were appended or updated. Pass mode='append' to keep them, "
-            + ("mode='replace_partitions' to keep the other partitions, " if by_partition else "")
+            + (
+                "a dataset's mode='replace_partitions' to keep the other partitions, "
+                if by_partition
+                else ""
+            )
             + "or mode='replace' to erase them. Nothing was written"
         )
     if new is not None and (dropped := _find_dropped_partitions(present, new)):

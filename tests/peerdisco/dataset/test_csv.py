@@ -3,6 +3,7 @@
 import gzip
 import io
 import random
+import re
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 
@@ -174,9 +175,12 @@ def test_values_that_only_resemble_doubtful_ones_are_sorted(rows, values):
     assert values == [row["v"] for row in rows(text, sort="v")]
 
 
-def test_a_number_that_a_float_rounds_causes_a_warning(rows):
-    with pytest.warns(UserWarning, match="'123456789012345.678' has more digits"):
-        rows("k,v\na,123456789012345.678\n")
+def test_a_number_that_a_float_rounds_causes_a_warning(rows, capsys):
+    rows("k,v\na,19.784500122070313\n")
+    rows("k,v\na,1.12345678901234567891\n")
+    assert ["'1.12345678901234567891' has more digits"] == re.findall(
+        "'[^']*' has more digits", capsys.readouterr().err
+    )
 
 
 def test_exponent_notation_is_read_as_float_beside_other_floats(rows):

@@ -251,6 +251,10 @@ def test_a_renamed_column_is_not_used_without_its_other_name(put, form):
         months.select("euros"),
         months.filter("amount > 1").agg(n=both),
         months.map(dict),
+        months.select(n="amount + euros"),
+        months.with_columns(amount="coalesce(amount, euros)")
+        .select("amount")
+        .union(months.select(amount="euros")),
     ):
         with pytest.raises(BadQuery, match=r"is missing from.*schema="):
             result.collect(**HERE)
@@ -359,6 +363,9 @@ TOTALS = {
     "groups": "shop,amount\na,30\nNorth total,30\nb,40\nSouth total,40\nAll shops,70\n",
     "statistics": SHOPS + "总计,70\nAverage,\nRows,\n",
     "amounts": "shop;amount\na;1.030 €\nb;-960 €\nSumme;70 €\n",
+    "names": "shop,amount\nAldi,30\nTotal Wine,15\nRewe,25\nTotal,70\n",
+    "two columns": "r,shop,amount\nN,a,30\nN,Subtotal,30\nS,b,40\nS,Subtotal,40\nTotal,,70\n",
+    "German": "shop;amount\na;30\nZwischensumme;30\nb;40\nSumme;70\n",
     "numeric labels": "year,amount\n2024,30\n2025,40\nTotal,70\n",
     "other label": MONTHS + "8,21\nFull year,70\n",
     "no label": MONTHS + ",70\n8,21\n",
@@ -375,7 +382,7 @@ def test_a_total_is_refused_wherever_it_stands_and_the_advice_drops_it(put, case
     assert 70 == first(eval(f"read('a.csv', {options}){step}").agg(n="sum(amount)"))
     assert len(TOTALS[case].splitlines()) - 1 == read("a.csv", footer=0).count(**HERE)
     assert ("footer=1" in str(refusal.value)) == (
-        case in ("last", "amounts", "numeric labels", "other label")
+        case in ("last", "amounts", "names", "numeric labels", "other label")
     )
 
 
@@ -386,6 +393,8 @@ def test_a_total_is_refused_wherever_it_stands_and_the_advice_drops_it(put, case
         SHOPS + "Total,71",
         SHOPS + "Totally,70",
         SHOPS + ",70",
+        "id,title\n1,Alien\n2,Brazil\n3,All About Eve\n",
+        "title,year\nAlien,1990\nTotal Recall,1992\n",
         MONTHS + "Full year,49\n",
         "year,sex,n\n2024,F,6\n2024,M,5\n2024,Total,11\n2025,F,7\n2025,M,6\n2025,Total,13\n",
         "day,change\n" + "".join(f"d{n},{x}\n" for n, x in enumerate([2, -2, 1, -1] * 3 + [1, 1])),
@@ -393,6 +402,15 @@ def test_a_total_is_refused_wherever_it_stands_and_the_advice_drops_it(put, case
 )
 def test_a_row_that_only_resembles_a_total_is_data(put, text):
     assert len(text.splitlines()) - 1 == read(put("a.csv", text)).count(**HERE)
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    "text", ["s;n\na;1,200\nb;950\nTotal;2,150", "s\tn\na\t1.200\nb\t950\nSumme\t2.150"]
+)
+def test_a_total_is_found_in_either_number_format(put, text):
+    with pytest.raises(BadInput, match="is a total"):
+        read(put("a.csv", text))
 
 
 def test_the_margin_of_a_large_pivot_table_is_a_total(put):

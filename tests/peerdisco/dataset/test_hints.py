@@ -78,9 +78,9 @@ def test_a_header_with_too_few_names_is_refused_with_advice(tmp_path):
 
 def test_a_date_is_not_parsed_again():
     days = from_items([{"day": date(2026, 3, 5)}])
-    with pytest.raises(BadQuery, match="already a date"):
+    with pytest.raises(BadQuery, match="The column 'day' is date"):
         days.with_columns(day="strptime(day, '%Y-%m-%d')")
-    with pytest.raises(BadQuery, match="already a date"):
+    with pytest.raises(BadQuery, match="The column 'day' is date"):
         query("select strptime(day, '%Y-%m-%d') from days", days=days)
 
 

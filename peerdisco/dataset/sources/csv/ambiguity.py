@@ -6,18 +6,17 @@ Each `doubt_...` function returns the reason why a column is undecided, or None.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
 import pyarrow as pa
 from pyarrow import compute
 
-from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataset.sources.csv.columns import NO_COMMA, Column, find_unit
 from peerdisco.dataset.sources.csv.spellings import (
+    BOOLEAN,
     COMMA,
     DIGITS,
     DOUBTFUL_DELIMITERS,
-    FLOAT_DIGITS,
     FLOATS,
     INTEGER,
     ISO,
@@ -32,14 +31,8 @@ from peerdisco.dataset.sources.csv.spellings import (
     sample_values,
     trim_values,
 )
-from peerdisco.dataset.sources.doubts import AS_TEXT, Doubt, describe_doubts
+from peerdisco.dataset.sources.doubts import AS_TEXT, Doubt
 
-YEARS = range(1500, 2300)
-FAR_YEARS = (1, 2999, 9999)
-"""Plausible years, and placeholder years for "never" and "forever".
-
-A date column that has none of these years may really contain identifiers.
-"""
 FLOAT_LENGTH = 20
 """The length beyond which a number is checked for digits that a float would lose."""
 MARKERS_MAX = 5
@@ -70,74 +63,27 @@ _TWO_NUMBERS = re.compile(r"\d+(,\d+)?")
 _MANY_DIGITS = r"[1-9]([.,]?\d){17}"
 
 
-class AmbiguityChecker:
-    """Checks a task's CSV blocks for undecided columns that the type sample did not reveal.
+def doubt_later_values(
+    column: Column, strings: pa.Array, delimiter: str, *, is_start: bool
+) -> Doubt | None:
+    """Return why a block of values that the sample did not contain leaves a column undecided.
 
-    Args:
-        is_start: Whether the blocks begin at the start of the file.
+    `is_start` is True if the task has read the file from its start.
     """
-
-    def __init__(
-        self,
-        file: str,
-        delimiter: str,
-        warn: Callable[[str], None],
-        *,
-        is_mark_declared: bool,
-        is_start: bool,
-    ) -> None:
-        self._is_mark_declared = is_mark_declared
-        self._is_start = is_start
-        self._file = file
-        self._delimiter = delimiter
-        self._warn = warn
-        self._checked: set[str] = set()
-        self._warned: set[str] = set()
-
-    def add(self, column: Column, strings: pa.Array) -> None:
-        """Check one column of a block, and raise BadRow if it is undecided."""
-        is_settled = self._is_mark_declared and column.spelling.mark
-        if column.is_watched and not is_settled and (doubt := self._check(column, strings)):
-            raise BadRow(f"{self._file}: {describe_doubts([doubt])}")
-        is_checked = column.may_round and column.name not in self._warned
-        if is_checked and (warning := _warning_for_long_numbers(column, strings)):
-            self._warned.add(column.name)
-            self._warn(warning)
-
-    def _check(self, column: Column, strings: pa.Array) -> Doubt | None:
-        if column.spelling == TEXT:
-            values = pa.concat_arrays([pa.array([column.cause]), strings.unique()])
-            return doubt_text(column.name, distinct_values(values))
-        # The first block with more than plain integers reveals the format.
-        if column.name in self._checked or not INTEGER.read(strings)[1]:
-            return None
-        self._checked.add(column.name)
-        doubt = doubt_numbers(column, strings, self._delimiter) if column.is_widened else None
-        return doubt or (doubt_format(column, strings, self._delimiter) if self._is_start else None)
+    if column.spelling == TEXT:
+        values = pa.concat_arrays([pa.array([column.cause]), strings.unique()])
+        return doubt_text(column.name, distinct_values(values))
+    doubt = doubt_numbers(column, strings, delimiter) if column.is_widened else None
+    return doubt or (doubt_format(column, strings, delimiter) if is_start else None)
 
 
-def _warning_for_long_numbers(column: Column, strings: pa.Array) -> str:
-    """Return a warning if a float column has numbers that would be rounded, otherwise "".
-
-    A cheap length check excludes nearly all values first.
-    """
-    lengths = compute.binary_length(strings)
-    if (compute.max(lengths).as_py() or 0) <= FLOAT_LENGTH:
-        return ""
-    long = strings.filter(compute.greater(lengths, FLOAT_LENGTH))
+def find_rounded(column: Column, strings: pa.Array) -> str:
+    """Return one of a float column's numbers that has more digits than a float holds, or ""."""
+    long = strings.filter(compute.greater(compute.binary_length(strings), FLOAT_LENGTH))
     long = trim_values(long.filter(compute.match_substring_regex(long, _MANY_DIGITS)))
-    return warning_for_rounding(column, sample_values(long))
-
-
-def warning_for_rounding(column: Column, strings: Iterable[str]) -> str:
-    """Return a warning if one of the strings has more digits than a float holds, otherwise ""."""
     digits = DIGITS[column.spelling.mark]
-    long = (text for text in strings if len(text) > FLOAT_DIGITS and digits.fits(text))
-    odd = next((text for text in long if is_rounded(digits.parse(text))), "")
-    return odd and (
-        f"the column {column.name!r} is read as {column.kind}, but {odd!r:.100} has more digits "
-        "than that type holds. To keep them, name a decimal type or str in schema="
-    )
+    numbers = filter(digits.fits, sample_values(long))
+    return next((text for text in numbers if is_rounded(digits.parse(text))), "")
 
 
 def _split(values: pa.Array, pattern: str) -> tuple[pa.Array, pa.Array]:
@@ -177,7 +123,7 @@ def doubt_text(name: str, values: pa.Array) -> Doubt | None:
     is_whole = not len(_split(typed, r"-?\d+(e\d+)?")[1])
     if is_whole and (len(_split(others, _CODE)[0]) or not INTEGER.fits_all(typed)):
         return None
-    doubt = _doubt_unknown_format(name, typed)
+    doubt = doubt_unknown_format(name, typed)
     if not len(others):
         return doubt
     markers = tuple(sorted(others.to_pylist()))
@@ -188,14 +134,15 @@ def doubt_text(name: str, values: pa.Array) -> Doubt | None:
     return Doubt(name, reason, doubt.kind, markers)
 
 
-def _doubt_unknown_format(name: str, values: pa.Array) -> Doubt:
-    """Return a doubt with the most likely entry of `schema=` for some numbers or times."""
-    example = values[0].as_py()
+def doubt_unknown_format(name: str, values: pa.Array) -> Doubt:
+    """Return a doubt with the most likely entry of `schema=` for some distinct values."""
+    example = next(sample_values(values), "")
     numbers = Column(name, TEXT, currency=find_unit(values)).without_currency(values)
     formats = {
         "bigint": (INTEGER, numbers),
         POINT: (FLOATS[POINT], numbers),
         COMMA: (FLOATS[COMMA], numbers),
+        "boolean": (BOOLEAN, values),
         "time": (TIME, values),
         "date": (ISO[0], values),
         "timestamp": (ISO[1], values),
@@ -205,7 +152,7 @@ def _doubt_unknown_format(name: str, values: pa.Array) -> Doubt:
     invalid = {entry: spelling.read(texts)[1] for entry, (spelling, texts) in formats.items()}
     fitting = [entry for entry in formats if not invalid[entry]]
     if not fitting:
-        odd = values[min(invalid.values(), key=len)[0]].as_py()
+        odd = values[min(reversed(invalid.values()), key=len)[0]].as_py()
         return Doubt(
             name, f"fits no single format, because of values such as {odd!r:.100}", AS_TEXT
         )
@@ -232,9 +179,8 @@ def doubt_numbers(column: Column, strings: pa.Array, delimiter: str) -> Doubt | 
     odd = ""
     if pa.types.is_date(column.kind) or pa.types.is_timestamp(column.kind):
         values = distinct_values(strings)
-        dates = column.read(values)[0].drop_null().cast(pa.date32(), False)
-        is_likely = (year in YEARS or year in FAR_YEARS for year in compute.year(dates).to_pylist())
-        odd = values[0].as_py() if len(dates) and not any(is_likely) else ""
+        has_usual_year = len(_split(values, f"([a-z]+,? )?({_DATE}|{_MONTH} ).*")[0])
+        odd = "" if has_usual_year or not len(values) else values[0].as_py()
         entry = "timestamp" if pa.types.is_timestamp(column.kind) else "date"
     elif column.spelling != INTEGER and column.kind in (pa.int64(), pa.float64()):
         texts = _split(distinct_values(strings), r"[-+]?\d+")[1].to_pylist()

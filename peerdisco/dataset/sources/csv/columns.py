@@ -57,13 +57,6 @@ _WIDER = {
     DIGITS[""]: (DIGITS[POINT], DIGITS[COMMA], NO_COMMA),
     **{micro: (nano,) for micro, nano in zip(ISO[1::2], ISO[2::2], strict=True)},
 }
-_SQL_TYPES = {
-    pa.int64(): "bigint",
-    pa.float64(): "double",
-    pa.bool_(): "boolean",
-    pa.date32(): "date",
-    TIME.kind: "time",
-}
 
 
 @dataclass(frozen=True)
@@ -94,15 +87,6 @@ class Column:
     @property
     def kind(self) -> pa.DataType:
         return self.spelling.kind if self.declared is None else self.declared
-
-    @property
-    def entry(self) -> str:
-        """The entry of `schema=` that gives the column the type that it has now."""
-        if "%" in self.spelling.name:
-            return self.spelling.name
-        if types.is_timestamp(self.kind):
-            return "timestamptz" if self.kind.tz else "timestamp"
-        return _SQL_TYPES.get(self.kind, "varchar")
 
     @property
     def is_unseen(self) -> bool:

@@ -39,7 +39,7 @@ from peerdisco.dataflow.texts.lines import START_BYTES_MAX, seekable_text
 from peerdisco.dataflow.texts.streams import HEAD_BYTES
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.sources import decoding
-from peerdisco.dataset.sources.csv.ambiguity import classify_values
+from peerdisco.dataset.sources.csv.ambiguity import classify_values, doubt_unknown_format
 from peerdisco.dataset.sources.csv.columns import Column
 from peerdisco.dataset.sources.csv.extent import Extent, mark_last_chunks
 from peerdisco.dataset.sources.csv.spellings import (
@@ -61,7 +61,7 @@ from peerdisco.dataset.sources.declared import (
     declared_schema,
     lacks_columns,
 )
-from peerdisco.dataset.sources.doubts import Doubts, doubt_renamed_columns
+from peerdisco.dataset.sources.doubts import AS_TEXT, Doubts, doubt_renamed_columns
 from peerdisco.dataset.sources.drift import DoubtfulRows, Drift, fingerprint_files
 from peerdisco.dataset.sources.files import File, inspect_files, warn_of_folders
 from peerdisco.dataset.sources.formats import refuse_binary
@@ -92,7 +92,6 @@ class Sample:
         header_line: The text of the header's first line.
         total: The error message for a total among the sampled rows.
         footer_problem: Why the last rows may be no data. It is None if they were not read.
-        has_merged_cells: Whether cells of the sheet span several rows.
         is_exact: Whether peerdisco has written the file, so that all its rows are data.
     """
 
@@ -106,7 +105,6 @@ class Sample:
     header_line: str = ""
     total: str = ""
     footer_problem: str | None = None
-    has_merged_cells: bool = False
     is_exact: bool = False
 
 
@@ -175,8 +173,8 @@ def sampled_source(
     check_declared(source.name, declared, list(columns))
     kinds = {name: _parse_declared_type(name, kind) for name, kind in declared.items()}
     sampled = columns or dict.fromkeys(kinds, ColumnSample(()))
-    guess, doubts = infer_columns(sampled, delimiter, kinds, warn, options.get("thousands"))
-    doubts = _doubt_renamed(samples, sampled, guess, declared, doubts)
+    guess, doubts = infer_columns(sampled, delimiter, kinds, options.get("thousands"))
+    doubts = _doubt_renamed(samples, sampled, declared, doubts)
     is_unchecked = any(sample.footer_problem is None for sample in samples)
     guess = replace(guess, doubts_total=footer is None and is_unchecked)
     may_widen = any(not (column.is_whole or name in kinds) for name, column in columns.items())
@@ -214,7 +212,6 @@ def sampled_source(
 def _doubt_renamed(
     samples: Sequence[Sample],
     sampled: Mapping[str, ColumnSample],
-    guess: Guess,
     declared: Columns,
     doubts: Doubts,
 ) -> Doubts:
@@ -223,8 +220,13 @@ def _doubt_renamed(
     if not doubt_renamed_columns(layouts, declared):
         return doubts
     kinds = {
-        column.name.lower(): (classify_values(sampled[column.name].values), column.entry)
-        for column in guess.columns
+        name.lower(): (
+            classify_values(column.values),
+            AS_TEXT
+            if column.is_text or not len(column.values)
+            else doubt_unknown_format(name, column.values).kind,
+        )
+        for name, column in sampled.items()
     }
     return doubt_renamed_columns(layouts, declared, kinds) | dict(doubts)
 
@@ -234,7 +236,7 @@ def _locate_table(samples: Sequence[Sample], files: Sequence[File], footer: int)
     skips = {sample.dialect[1] for sample in samples} or {0}
     header_lines = {sample.header_line for sample in samples if len(skips) > 1}
     keywords: dict[str, Any] = {"skip": None if header_lines else skips.pop()}
-    if header_lines or footer or any(sample.has_merged_cells for sample in samples):
+    if header_lines or footer:
         chunks = mark_last_chunks([file.name for file in files]) if footer else ()
         keywords["extent"] = Extent(tuple(sorted(header_lines)), footer, chunks)
     return keywords
@@ -390,8 +392,7 @@ def _read_sample(
     total = ""
     footer_problem: str | None = ""
     if not parser.is_output and options.get("footer") is None:
-        prefers_commas = parser.delimiter == ";" or options.get("thousands") == "."
-        total = check_totals(name, texts, prefers_commas=prefers_commas, is_whole=not is_cut)
+        total = check_totals(name, texts, is_whole=not is_cut)
     if not parser.is_output and (is_cut or footer):
         end = _read_end(content, encoding) if is_cut else text
         footer_problem = _check_end(name, end, parser.delimiter)

@@ -18,14 +18,15 @@ from peerdisco.dataflow.row_watcher import at_lines, skipping_watcher
 from peerdisco.dataflow.texts.byte_ranges import without_range
 from peerdisco.dataflow.texts.csv_rows import opened_table
 from peerdisco.dataflow.texts.decoding import origin_of
-from peerdisco.dataset.sources.csv.ambiguity import AmbiguityChecker
+from peerdisco.dataset.sources.csv.ambiguity import doubt_later_values, find_rounded
 from peerdisco.dataset.sources.csv.columns import Column
 from peerdisco.dataset.sources.csv.extent import Extent
 from peerdisco.dataset.sources.csv.nulls import NullValues
-from peerdisco.dataset.sources.csv.spellings import InvalidIndexes
+from peerdisco.dataset.sources.csv.spellings import INTEGER, TEXT, InvalidIndexes
 from peerdisco.dataset.sources.csv.texts import BadRecord, Block, BlockParser, Header, build_header
 from peerdisco.dataset.sources.csv.totals import check_last_lines
 from peerdisco.dataset.sources.csv.types import Guess, TypeInference
+from peerdisco.dataset.sources.doubts import describe_doubts
 from peerdisco.dataset.tables.schemas import FILLER
 from peerdisco.dataset.task_warnings import warn_in_task
 from peerdisco.functions.findings import findings, report_finding
@@ -108,6 +109,12 @@ class TableReader:
         self._wanted = [column.name for column in present if column.name in wanted]
         # If bad records are skipped, check all columns, so that every query skips the same rows.
         self.checked = [column for column in present if column.name in wanted or self._watcher]
+        self._watched = {
+            column
+            for column in present
+            if column.is_watched and not (guess.is_mark_declared and column.spelling.mark)
+        }
+        self._may_round = {column for column in present if column.may_round}
         self.reads_all = len(self._wanted) == len(present)
 
     def read(self, blocks: Iterator[Block], *, is_exact: bool = False) -> Iterator[pa.RecordBatch]:
@@ -117,14 +124,6 @@ class TableReader:
         ambiguous values. Raises BadRow for an invalid row.
         """
         inference = TypeInference()
-        guess = self._guess
-        checker = AmbiguityChecker(
-            without_range(self._file),
-            guess.delimiter,
-            warn_in_task,
-            is_mark_declared=guess.is_mark_declared,
-            is_start=not origin_of(self._url)[1] and without_range(self._url) == self._url,
-        )
         lines: Sequence[int] = ()
         with at_lines(self._url, lambda row=0: lines[row] if lines else 0):
             for block in blocks:
@@ -138,7 +137,7 @@ class TableReader:
                         is_text = column.name in block.quoted
                         inference.add(column, strings, invalid[column], is_text=is_text)
                     if not is_exact and column.name in self._wanted:
-                        checker.add(column, strings)
+                        self._check(column, strings)
                 if inference:
                     continue
                 wanted = {name: values[name] for name in self._wanted}
@@ -152,6 +151,25 @@ class TableReader:
             assert Task.unasked is not None
             for update in inference.findings(Task.unasked.taskid):
                 report_finding(this_input_name(), update)
+
+    def _check(self, column: Column, strings: pa.Array) -> None:
+        """Raise BadRow if a block leaves a column undecided, and warn once of rounded numbers."""
+        is_text = column.spelling == TEXT
+        # The first block with more than plain integers reveals a format.
+        if column in self._watched and (is_text or INTEGER.read(strings)[1]):
+            self._watched -= set() if is_text else {column}
+            is_start = not origin_of(self._url)[1] and without_range(self._url) == self._url
+            if doubt := doubt_later_values(
+                column, strings, self._guess.delimiter, is_start=is_start
+            ):
+                raise BadRow(f"{without_range(self._file)}: {describe_doubts([doubt])}")
+        if column in self._may_round and (rounded := find_rounded(column, strings)):
+            self._may_round.remove(column)
+            warn_in_task(
+                f"the column {column.name!r} is read as {column.kind}, but {rounded!r:.100} has "
+                "more digits than that type holds. To keep them, name a decimal type or str in "
+                "schema="
+            )
 
 
 def _match_header(file: str, header: Header, guess: Guess, wanted: Sequence[str] | None) -> Header:

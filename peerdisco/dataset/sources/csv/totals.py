@@ -10,6 +10,7 @@ import re
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from functools import cache, partial
+from itertools import product
 from typing import Any
 
 import numpy as np
@@ -18,9 +19,7 @@ from pyarrow import compute
 
 from peerdisco.dataset.sources.csv.ambiguity import classify_values
 from peerdisco.dataset.sources.csv.spellings import (
-    COMMA,
     DIGITS,
-    POINT,
     UNITS,
     best_formats,
     distinct_values,
@@ -54,41 +53,47 @@ _ALONE = r"^\s*({})[\s:*]*(\(.*)?$"
 _NUMBER = re.compile(rf"[-{UNITS} ]*\d[\d.,' ]*[{UNITS} ]*")
 
 
-def check_totals(file: str, texts: pa.Table, *, prefers_commas: bool, is_whole: bool) -> str:
+def check_totals(file: str, texts: pa.Table, *, is_whole: bool) -> str:
     """Return an error message if one of the sampled rows of a file is a total, otherwise ""."""
     if len(texts) <= 1:
         return ""
     columns = [column.combine_chunks() for column in texts.columns]
-    numbers_of = cache(partial(_parse_column, columns, prefers_commas))
-    labels = _find_cells(columns, _WORD)
-    is_labelled = labels.any(axis=0)
-    candidates = np.zeros(len(texts), bool)
-    if is_labelled.any():
-        is_summary = _find_cells(columns, _ALONE.format(f"{_LABEL}|{_STATISTIC}")).any(axis=0)
-        for numbers in map(numbers_of, range(len(columns))):
-            # A name such as "All Saints" has such a word too, although its row is a summand.
-            for is_summand in (~is_summary & ~is_labelled, ~is_summary):
-                sums = np.nansum(numbers[is_summand]) - np.where(is_summand, numbers, 0)
-                candidates |= is_labelled & (abs(numbers - sums) < ROUNDING * abs(sums))
-    rows = np.flatnonzero(candidates)
-    if is_whole and not len(rows):
-        rows = _find_exact_sums(map(numbers_of, range(len(columns))), len(texts))
-    if not len(rows):
+    readings_of = cache(lambda position: _parse_numbers(columns[position]))
+    positions = range(len(columns))
+    row, labels = _find_labelled_sum(columns, map(readings_of, positions))
+    if row is None and is_whole:
+        row = _find_exact_sum(map(readings_of, positions), len(texts))
+    if row is None:
         return ""
-    row = int(rows[-1])
-    gaps = (index for index in range(len(columns)) if np.isnan(numbers_of(index)[row]))
-    filled_first = sorted(gaps, key=lambda index: not columns[index][row].is_valid)
-    position = int(next(iter([*np.flatnonzero(labels[:, row]), *filled_first]), 0))
-    is_dropped = _find_cells([columns[position]], rf"(^|\PL)({_LABEL})(\PL|$)")[0]
-    is_dropped[rows] = True
+    if not labels[:, row].any():
+        gaps = (index for index in positions if np.isnan(readings_of(index)[0, row]))
+        labels[min(gaps, key=lambda index: not columns[index][row].is_valid, default=0), row] = True
     fields = [column[row].as_py() or "" for column in columns]
-    advice = _advise_filter(texts.column_names[position], columns[position], is_dropped)
-    is_last = is_whole and list(np.flatnonzero(is_dropped)) == [len(texts) - 1]
+    is_last = is_whole and list(np.flatnonzero(labels.any(axis=0))) == [len(texts) - 1]
     return (
         f"{file}: the row {','.join(fields)!r:.60} is a total of the other rows. To keep it, pass "
-        f"footer=0. To drop it and any subtotals, {advice}"
+        f"footer=0. To drop it and any subtotals, {_advise_filter(texts, labels)}"
         + (". Pass footer=1 to skip just the last row" if is_last else "")
     )
+
+
+def _find_labelled_sum(columns: Sequence[pa.Array], numbers: Iterable[Any]) -> tuple[Any, Any]:
+    """Return the index of a labelled total, or None, and the labels of the rows to drop."""
+    words = _find_cells(columns, _WORD)
+    if words.any():
+        clear = _find_cells(columns, _ALONE.format(f"{_LABEL}|all|{_STATISTIC}"))
+        readings = (reading for readings in numbers for reading in readings)
+        # A name such as "All Saints" has such a word too, although its row is a summand.
+        for labels, values in product((clear, clear | words), readings):
+            summands = np.where(labels.any(axis=0), 0, np.nan_to_num(values))
+            sums = summands.sum() - summands
+            is_total = words.any(axis=0) & (abs(values - sums) < ROUNDING * abs(sums))
+            # The numbers 1, 2, 3 prove nothing, and neither do two similar values beside a name.
+            is_total &= clear.any(axis=0) | (np.count_nonzero(summands) - (summands != 0) > 1)
+            if is_total.any() and not np.array_equal(values, np.arange(1, len(values) + 1)):
+                row = np.flatnonzero(is_total)[-1]
+                return int(row), labels | (words & (np.arange(len(values)) == row))
+    return None, np.zeros_like(words)
 
 
 def _find_cells(columns: Sequence[pa.Array], pattern: str) -> Any:
@@ -102,45 +107,51 @@ def _find_cells(columns: Sequence[pa.Array], pattern: str) -> Any:
     return is_match.fill_null(False).to_numpy(zero_copy_only=False).reshape(len(columns), -1)
 
 
-def _parse_column(columns: Sequence[pa.Array], prefers_commas: bool, position: int) -> Any:
-    """Return the numbers of a column as floats, with NaN in place of all other values."""
-    texts = compute.utf8_trim(columns[position], f" {UNITS}")
+def _parse_numbers(column: pa.Array) -> Any:
+    """Return one row of floats for each number format that fits, with NaN for other values."""
+    texts = compute.utf8_trim(column, f" {UNITS}")
     texts = compute.replace_substring_regex(texts, f"^-[{UNITS}]", "-")
     texts = compute.if_else(compute.match_substring_regex(texts, r"^\PL*\d$"), texts, None)
-    marks = (COMMA, POINT) if prefers_commas else (POINT, COMMA)
-    formats = best_formats([DIGITS[mark] for mark in marks], texts.drop_null().unique())
-    digits = formats[0].read(texts)[0] if formats else pa.nulls(len(texts))
-    return digits.cast(pa.float64()).to_numpy(zero_copy_only=False)
+    formats = best_formats(DIGITS.values(), texts.drop_null().unique())
+    readings = [each.read(texts)[0] for each in formats[: 1 if DIGITS[""] in formats else None]]
+    floats = (digits.cast(pa.float64()) for digits in readings or [pa.nulls(len(texts))])
+    return np.array([values.to_numpy(zero_copy_only=False) for values in floats])
 
 
-def _find_exact_sums(columns: Iterable[Any], count: int) -> Any:
-    """Return the indexes of the rows in which each number is the sum of the rest of its column."""
+def _find_exact_sum(columns: Iterable[Any], count: int) -> int | None:
+    """Return the index of a row in which each number is the sum of the rest of its column."""
     is_possible = np.ones(count, bool)
     is_proved = np.zeros(count, bool)
     for numbers in columns:
         sizes = abs(np.nan_to_num(numbers))
-        is_sum = abs(2 * numbers - np.nansum(numbers)) <= FLOAT_ERROR * sizes
-        is_possible &= is_sum | np.isnan(numbers)
+        is_sum = abs(2 * numbers - np.nansum(numbers, axis=1)[:, None]) <= FLOAT_ERROR * sizes
+        is_possible &= (is_sum | np.isnan(numbers)).any(axis=0)
         if not is_possible.any():
-            break
+            return None
         # Small numbers of both signs often add up to one of them, which then is not the largest.
-        if np.count_nonzero(sizes) > SUMMANDS_MIN:
-            is_proved |= is_sum & (sizes > np.partition(sizes, -2)[-2])
-    return np.flatnonzero(is_possible & is_proved)
+        if np.count_nonzero(sizes[0]) > SUMMANDS_MIN:
+            is_proved |= (is_sum & (sizes > np.sort(sizes)[:, -2:-1])).any(axis=0)
+    return next(map(int, np.flatnonzero(is_possible & is_proved)), None)
 
 
-def _advise_filter(name: str, column: pa.Array, is_dropped: Any) -> str:
-    """Return how to drop some rows by their values in one column."""
-    dropped = column.filter(is_dropped)
-    labels = dropped.drop_null().unique().to_pylist()
-    shown = quoted(name)
-    is_text = classify_values(distinct_values(column.filter(~is_dropped))) == "text"
-    if labels and is_text:
-        condition = f"{shown} not in ({', '.join(map(literal, labels))})"
-        condition += f" or {shown} is null" if column.null_count and not dropped.null_count else ""
-        return f"pass footer=0 and add .filter({_as_python(condition)})"
-    options = f"footer=0, null_values={labels}" if labels else "footer=0"
-    return f"pass {options} and add .filter({f'{shown} is not null'!r})"
+def _advise_filter(texts: pa.Table, labels: Any) -> str:
+    """Return how to drop the rows that have one of the cells which `labels` marks."""
+    conditions = []
+    nulls = []
+    for position in np.flatnonzero(labels.any(axis=1)):
+        column = texts[int(position)].combine_chunks()
+        name = quoted(texts.column_names[position])
+        values = column.filter(labels[position]).drop_null().unique().to_pylist()
+        if values and classify_values(distinct_values(column.filter(~labels[position]))) == "text":
+            condition = f"{name} not in ({', '.join(map(literal, values))})"
+            conditions.append(
+                f"({condition} or {name} is null)" if column.null_count else condition
+            )
+        else:  # The labels would leave a column of numbers undecided.
+            nulls += values
+            conditions.append(f"{name} is not null")
+    option = f", null_values={nulls}" if nulls else ""
+    return f"pass footer=0{option} and add .filter({_as_python(' and '.join(conditions))})"
 
 
 def _as_python(condition: str) -> str:

@@ -10,7 +10,7 @@ column is undecided, which stops the queries that need it. `ambiguity.py` has th
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import accumulate
@@ -28,7 +28,6 @@ from peerdisco.dataset.sources.csv.ambiguity import (
     doubt_text,
     find_cause,
     type_prefix,
-    warning_for_rounding,
 )
 from peerdisco.dataset.sources.csv.columns import (
     CODES,
@@ -254,7 +253,6 @@ def infer_columns(
     sample: Mapping[str, ColumnSample],
     delimiter: str,
     declared: Mapping[str, Column | pa.DataType],
-    warn: Callable[[str], None],
     thousands: str | None = None,
 ) -> tuple[Guess, Doubts]:
     """Infer the format of each CSV column from a sample, and return the doubts that remain."""
@@ -291,17 +289,12 @@ def infer_columns(
         if doubt := doubts.get(name.lower()) or _examine(guess, column, sample[name]):
             doubts[name.lower()] = doubt
             continue
-        numbers = column.without_currency(strings)
-        may_round = kind is None and types.is_floating(column.spelling.kind)
-        if may_round and (warning := warning_for_rounding(column, numbers.to_pylist())):
-            warn(warning)
-            may_round = False
         is_watched = _needs_later_checks(column, sample[name])
         columns[name] = replace(
             column,
             is_watched=is_watched,
-            may_round=may_round,
-            keeps_type=_outgrows_wider(column, numbers),
+            may_round=kind is None and types.is_floating(column.spelling.kind),
+            keeps_type=_outgrows_wider(column, column.without_currency(strings)),
             cause=find_cause(strings)[:SHOWN_MAX] if is_watched and column.spelling == TEXT else "",
         )
     return replace(guess, columns=tuple(columns.values())), doubts

@@ -140,7 +140,7 @@ def _sample_sheet(sheet: Sheet, name: str, count: int, options: Mapping[str, Any
     table = pa.table(texts)
     total = ""
     if not (sheet.book.is_output or "footer" in options):
-        total = check_totals(name, table, prefers_commas=thousands == ".", is_whole=is_whole)
+        total = check_totals(name, table, is_whole=is_whole)
     return Sample(
         file=name,
         dialect=(SHEET, skip),
@@ -152,7 +152,6 @@ def _sample_sheet(sheet: Sheet, name: str, count: int, options: Mapping[str, Any
         header_line=sheet.header_line,
         total=total,
         footer_problem=footer_problem,
-        has_merged_cells=bool(sheet.merges),
     )
 
 
