@@ -248,7 +248,7 @@ async def test_unique_appends_know_blobs_and_tags_by_their_names(cluster):
         ),
         (
             Event(2, 1.5, "ann", "attribute", 0, "-a"),
-            "8902fb3ff800000000000063616e6e6961747472696275746500622d6100f460",
+            "8a02fb3ff800000000000063616e6e6961747472696275746500622d6100f46060",
         ),
         (
             TagHead(
@@ -264,7 +264,7 @@ async def test_unique_appends_know_blobs_and_tags_by_their_names(cluster):
             ),
             (
                 "8a82826165816178846173616203f4a161616176fb3ff800000000000063616e6ef6834473616c74"
-                "4664696765737440818901fb3ff800000000000063616e6e66617070656e64026000f460f508f6"
+                "4664696765737440818a01fb3ff800000000000063616e6e66617070656e64026000f46060f508f6"
             ),
         ),
         (
@@ -277,8 +277,8 @@ async def test_unique_appends_know_blobs_and_tags_by_their_names(cluster):
         (
             Replace((), 1.5, 7, CLAIM),
             (
-                "8a677265706c61636580fb3ff800000000000007836174834473616c74466469676573744063616e"
-                "6e60f6f4f460"
+                "8b677265706c61636580fb3ff800000000000007836174834473616c74466469676573744063616e"
+                "6e60f6f4f46060"
             ),
         ),
         (

@@ -3,7 +3,6 @@
 import gzip
 import io
 import random
-import re
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 
@@ -175,12 +174,10 @@ def test_values_that_only_resemble_doubtful_ones_are_sorted(rows, values):
     assert values == [row["v"] for row in rows(text, sort="v")]
 
 
-def test_a_number_that_a_float_rounds_causes_a_warning(rows, capsys):
+def test_a_number_that_a_float_rounds_causes_a_warning(rows):
     rows("k,v\na,19.784500122070313\n")
-    rows("k,v\na,1.12345678901234567891\n")
-    assert ["'1.12345678901234567891' has more digits"] == re.findall(
-        "'[^']*' has more digits", capsys.readouterr().err
-    )
+    with pytest.warns(UserWarning, match="'1.12345678901234567891' has more digits"):
+        rows("k,v\na,1.12345678901234567891\n")
 
 
 def test_exponent_notation_is_read_as_float_beside_other_floats(rows):

@@ -162,7 +162,8 @@ def test_a_run_replaces_a_table_only_with_what_it_has_added_to(target, in_interv
     target.write(2, mode="append")
     night = events.filter(sql("created >= $start", start=in_interval[0]))
     other = from_items([{"day": 2}])
-    for rows in (other, night, night.persist(), events.join(other, on="day").persist()):
+    same_day = events.filter(sql("created::date = $day", day=in_interval[0].date()))
+    for rows in (other, night, same_day, night.persist(), events.join(other, on="day").persist()):
         refuses(rows)
     assert totals.days() == [1]
     totals.store(events.filter(sql("created < $end", end=in_interval[1])).persist())

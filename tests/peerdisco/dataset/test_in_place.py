@@ -51,7 +51,7 @@ def test_a_query_writes_over_its_own_input(embedded, tmp_path):
     write("a.parquet", 1, 2)
     table = (tmp_path / "table").as_uri()
     for source, target in [("a.parquet", "a.parquet"), ("a.parquet", table), ("table", table)]:
-        read(source, peer=embedded).select(n="n * 2").write(target, "parquet")
+        read(source, peer=embedded).select(n="n * 2").write(target, "parquet", mode="replace")
     assert sorted(row["n"] for row in read("table", peer=embedded).collect()) == [8, 16]
 
 

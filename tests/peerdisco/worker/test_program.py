@@ -12,7 +12,7 @@ from importlib.machinery import EXTENSION_SUFFIXES
 import cloudpickle
 import pytest
 
-from peerdisco import BadJob, Job, jobpack
+from peerdisco import Job, jobpack
 from peerdisco.messages import JobSpec
 from peerdisco.program import files as program_files
 from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
@@ -132,7 +132,7 @@ def test_inline_tasks_get_different_random_numbers_from_a_function_in_params():
 
 
 @pytest.mark.parametrize("made", ["random.Random(1)", "np.default_rng()", "np.RandomState()"])
-def test_a_global_generator_is_refused(program, made):
+def test_inline_tasks_share_a_global_generator(program, made):
     pytest.importorskip("numpy")
     source = f"""
         import random, numpy.random as np
@@ -141,9 +141,8 @@ def test_a_global_generator_is_refused(program, made):
             yield line, dice.random()
     """
     module = program({"own_job.py": source})
-    with pytest.raises(BadJob, match=r"global 'dice'.*all tasks would draw the same"):
-        Job().run(input=["raw://a"], map=module.map, runner="inline")
-    assert "object" in packed(len, params={"deep": [module.dice]})[1][0]
+    job = Job().run(input=["raw://a", "raw://b"], map=module.map, runner="inline")
+    assert len({number for _, number in job.result()}) == 2
 
 
 PACKAGE = {

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import aclosing, contextmanager
 from functools import partial
 
@@ -172,15 +172,8 @@ class TagRoutes:
         By default, this restores the version before the last change. With `If-Match` or
         `if_version`, the tag is changed only if it still has that version.
         """
-        name = tag_name(request)
-        caller = caller_of(request)
         change = await read_json(request, Revert) if request.body_exists else Revert()
-        expected = expected_version(request.headers)
-        if expected is not None:
-            change = msgspec.structs.replace(change, if_version=expected)
-        with _translate_failed_precondition(expected):
-            tag = await self._tags.revert(name, change, caller=caller)
-        return _build_tag_response(tag)
+        return await _change_conditionally(request, self._tags.revert, change)
 
     @Operation(
         "drop_tag_versions",
@@ -217,12 +210,7 @@ class TagRoutes:
                 f"invalid operation id: a session has at most {SESSION_CHARACTERS_MAX} "
                 "characters, an operation number at most 15 digits"
             )
-        expected = expected_version(request.headers)
-        if expected is not None:
-            change = msgspec.structs.replace(change, if_version=expected)
-        with _translate_failed_precondition(expected):
-            tag = await self._tags.append(tag_name(request), change, caller=caller_of(request))
-        return _build_tag_response(tag)
+        return await _change_conditionally(request, self._tags.append, change)
 
     @Operation(
         "replace_tag",
@@ -241,12 +229,7 @@ class TagRoutes:
         """
         change = await read_json(request, Replace)
         change = msgspec.structs.replace(change, urls=await prepare_entries(change.urls))
-        expected = expected_version(request.headers)
-        if expected is not None:
-            change = msgspec.structs.replace(change, if_version=expected)
-        with _translate_failed_precondition(expected):
-            tag = await self._tags.replace(tag_name(request), change, caller=caller_of(request))
-        return _build_tag_response(tag)
+        return await _change_conditionally(request, self._tags.replace, change)
 
     @Operation(
         "delete_tag",
@@ -436,6 +419,20 @@ def _parse_attribute_name(request: web.Request) -> str:
     if len(key.encode()) > ATTRIBUTE_NAME_MAX:
         raise BadRequest(f"attribute name too long: at most {ATTRIBUTE_NAME_MAX} bytes are allowed")
     return key
+
+
+async def _change_conditionally(
+    request: web.Request,
+    apply: Callable[..., Awaitable[TagView]],
+    change: Append | Replace | Revert,
+) -> web.Response:
+    """Apply a change to the request's tag. `If-Match` takes precedence over `if_version`."""
+    expected = expected_version(request.headers)
+    if expected is not None:
+        change = msgspec.structs.replace(change, if_version=expected)
+    with _translate_failed_precondition(expected):
+        tag = await apply(tag_name(request), change, caller=caller_of(request))
+    return _build_tag_response(tag)
 
 
 def _build_tag_response(tag: TagView) -> web.Response:

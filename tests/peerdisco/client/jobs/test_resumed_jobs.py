@@ -320,7 +320,7 @@ def test_a_total_order_keeps_its_ranges_unless_they_are_lost(run, is_lost, monke
     first = run.failed(None, sort="total", reduce=failing_at("g"))
     if is_lost:
         real = Cluster.blob_size
-        monkeypatch.setattr(Cluster, "blob_size", lambda self, _: real(self, "b3-" + "0" * 64))
+        monkeypatch.setattr(Cluster, "blob_size", lambda self, _: real(self, "b3-" + "1" * 64))
     job = run(resume=first, sort="total", input=[*INPUTS, "raw://x y z"])
     assert list(job.result()) == sorted((COUNTS | dict.fromkeys("xyz", 1)).items())
     assert (run.called == ["x y z"]) is not is_lost

@@ -221,11 +221,16 @@ def test_a_text_column_accepts_numbers_that_are_not_from_the_csv_file(database, 
     orders = peerdisco.read((tmp_path / "orders.csv").as_uri(), schema={"id": int})
     joined = orders.join(peerdisco.from_items([{"id": 1, "shop": 3}]), on="id")
     swapped = orders.select(price="id", id="price").select(batch="id")
-    for rows in (joined.select("id", batch="price"), swapped, orders.select(tags="[price]")):
-        with pytest.raises(BadQuery, match="may have lost its text"):
-            write(rows)
+    with pytest.raises(BadQuery, match="may have lost its text"):
+        write(orders.select(tags="[price]"))
     write(joined.select("id", "shop", batch="7"))
-    assert database.run("table t") == [("1", "7", "3", None)]
+    write(joined.select("id", batch="price"))
+    write(swapped)
+    assert database.run("table t order by batch, id") == [
+        ("1", "1.10", None, None),
+        (None, "1.10", None, None),
+        ("1", "7", "3", None),
+    ]
 
 
 @pytest.mark.parametrize(("kind", "zone"), [("timestamp", ""), ("timestamptz", "+00")])

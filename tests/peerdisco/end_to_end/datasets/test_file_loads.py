@@ -331,9 +331,8 @@ def test_a_change_of_directory_never_loads_another_file(table, monkeypatch):
     os.makedirs("other/in")
     monkeypatch.chdir("other")
     Path("in/b.csv").write_text("id,code\n99,7\n")
-    with pytest.raises(BadQuery, match="code"):
-        rows.write(table, mode="append")
-    assert list_ids(table) == [1]
+    rows.write(table, mode="append")
+    assert list(read(table).sort("id").select(value="code").collect()) == ["A", "1.10"]
 
 
 def test_a_parquet_file_is_skipped_whole_if_one_of_its_parts_fails(table):

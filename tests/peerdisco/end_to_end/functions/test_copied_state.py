@@ -106,6 +106,12 @@ def test_a_draw_is_noticed_wherever_the_generator_is(cluster):
         Job(peer=cluster).run(params=Params(dice=DICE), **options).wait()
 
 
+def test_inline_tasks_draw_different_numbers_from_a_generator_in_params():
+    draw = lambda _, params: [(params["dice"].random(), 1)]  # noqa: E731
+    job = Job().run(input=["raw://a", "raw://b"], map=draw, params={"dice": DICE}, runner="inline")
+    assert 2 == len({number for number, _ in job.result()})
+
+
 @pytest.mark.ci
 @pytest.mark.parametrize("padding", [0, 500_000])
 def test_each_call_may_bring_its_own_generator_but_not_the_same_one(cluster, padding):
