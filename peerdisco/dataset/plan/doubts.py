@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, map_sources, walk
 from peerdisco.dataset.plan.reshaping import Drop, Rename
-from peerdisco.dataset.plan.sql_steps import Project, SqlStep, Step
+from peerdisco.dataset.plan.sql_steps import Distinct, Project, SqlStep, Step
 from peerdisco.dataset.sources.doubts import Doubt, describe_doubts
 from peerdisco.dataset.sql.expressions import Use
 from peerdisco.dataset.tables.schemas import RequiredColumns, lowercase_names
@@ -93,12 +93,17 @@ def list_possible_columns(root: Node) -> dict[Node, frozenset[str]]:
 
 
 def trace_needs(
-    root: Node, outputs: RequiredColumns, other_names: Mapping[str, frozenset[str]] | None = None
+    root: Node,
+    outputs: RequiredColumns,
+    other_names: Mapping[str, frozenset[str]] | None = None,
+    *,
+    skips_distinct: bool = False,
 ) -> dict[Node, set[str]]:
     """Return the columns of each node that a query needs for some or all of its outputs.
 
     If `outputs` is not None, every computed column counts as needed, and only copies are left out.
     A renamed column is not needed where `coalesce` combines it with one of its `other_names`.
+    With `skips_distinct`, a column is not needed merely because `distinct` compares its values.
     """
     columns = list_possible_columns(root)
     wanted: dict[Node, set[str]] = {node: set() for node in columns}
@@ -108,6 +113,9 @@ def trace_needs(
         for side, child in enumerate(node.inputs):
             needed = step.needs(side, wanted[node])
             names = columns[child] if needed is None else lowercase_names(needed)
+            if skips_distinct and isinstance(step, Distinct):
+                computed = (name for value in step.expressions for name in value.columns)
+                names = lowercase_names((*wanted[node], *computed))
             if isinstance(step, Join) and step.suffix and not step.asof:
                 # A join keeps both columns of a shared name, only to know which gets the suffix.
                 used = wanted[node] | lowercase_names(step.where.columns if step.where else ())

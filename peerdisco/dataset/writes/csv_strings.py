@@ -79,7 +79,7 @@ def _retype_copies(
         if node.source and node.source.is_retypable
     }
     others = list_possible_columns(rows)[rows] - outputs
-    copied, used = trace_needs(rows, outputs), trace_needs(rows, others)
+    copied, used = trace_needs(rows, outputs), trace_needs(rows, others, skips_distinct=True)
     only_copied = {scan: copied[scan] - used[scan] for scan in scans}
     kinds = {
         scan: {name: kind for name in names if name.lower() in only_copied[scan]}

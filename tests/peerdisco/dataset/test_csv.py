@@ -176,8 +176,8 @@ def test_values_that_only_resemble_doubtful_ones_are_sorted(rows, values):
 
 def test_a_number_that_a_float_rounds_causes_a_warning(rows):
     rows("k,v\na,19.784500122070313\n")
-    with pytest.warns(UserWarning, match="'1.12345678901234567891' has more digits"):
-        rows("k,v\na,1.12345678901234567891\n")
+    with pytest.warns(UserWarning, match="'123456789012345.678' has more digits"):
+        rows("k,v\na,123456789012345.678\n")
 
 
 def test_exponent_notation_is_read_as_float_beside_other_floats(rows):

@@ -33,8 +33,8 @@ from peerdisco.dataset.sources.csv.spellings import (
 )
 from peerdisco.dataset.sources.doubts import AS_TEXT, Doubt
 
-FLOAT_LENGTH = 20
-"""The length beyond which a number is checked for digits that a float would lose."""
+FLOAT_LENGTH = 18
+"""A number that is longer, without its sign and leading zeros, may have too many digits."""
 MARKERS_MAX = 5
 MARKER_LENGTH = 20
 """Limits on the strings that are suggested for `null_values=`."""
@@ -79,7 +79,9 @@ def doubt_later_values(
 
 def find_rounded(column: Column, strings: pa.Array) -> str:
     """Return one of a float column's numbers that has more digits than a float holds, or ""."""
-    long = strings.filter(compute.greater(compute.binary_length(strings), FLOAT_LENGTH))
+    long = strings.filter(
+        compute.greater(compute.binary_length(compute.ascii_ltrim(strings, "-0.")), FLOAT_LENGTH)
+    )
     long = trim_values(long.filter(compute.match_substring_regex(long, _MANY_DIGITS)))
     digits = DIGITS[column.spelling.mark]
     numbers = filter(digits.fits, sample_values(long))

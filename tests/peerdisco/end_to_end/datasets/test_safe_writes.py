@@ -359,6 +359,7 @@ def test_two_runs_that_derive_the_same_new_partition_do_not_add_up(table):
 
 
 @pytest.mark.filterwarnings("ignore:.*'id'")
+@pytest.mark.ci
 def test_csv_keys_that_look_like_numbers_keep_their_text(cluster, tmp_path):
     target, file = new_tag(), tmp_path / "day.csv"
     for text in ("1.1,1\nA7,2", "1.10,3\n2.50,4"):
