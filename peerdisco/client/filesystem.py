@@ -36,7 +36,7 @@ import re
 import sys
 import warnings
 from collections.abc import Iterable, Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from errno import EACCES, EEXIST, ENOENT
@@ -79,14 +79,7 @@ _TO_TAG = str.maketrans("/.", ":@")
 _NO_NAMES = ("", ".", "..")
 
 _shows_folders = ContextVar("shows_folders", default=True)
-
-
-def _showing_folders(*, shown: bool) -> AbstractContextManager[None]:
-    """Show or hide the Parquet files inside tags, for the duration of a `with` block.
-
-    This affects what the methods inherited from fsspec see.
-    """
-    return assigned(_shows_folders, shown)
+"""Whether the methods inherited from fsspec see the Parquet files inside tags."""
 
 
 class _PinsCluster(type(AbstractFileSystem)):  # type: ignore[misc]  # fsspec has no types
@@ -226,7 +219,7 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         parent, _, pattern = self._strip_protocol(path).rpartition("/")
         searches = pattern.endswith(EXTENSION) if has_magic(parent) else has_magic(pattern)
         searches = searches and parent and _shows_folders.get() and not str(path).endswith("/")
-        with _showing_folders(shown=_shows_folders.get() and not has_magic(str(path))):
+        with assigned(_shows_folders, value=_shows_folders.get() and not has_magic(str(path))):
             found = super().glob(path, maxdepth, detail=True, **kwargs)
             tags = {parent.removesuffix("/**")} if searches else set()
             if searches and has_magic(parent):
@@ -353,10 +346,12 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
                         "store: download the file separately, and the directory's contents as "
                         f"{folder}/*"
                     )
-        with _showing_folders(shown=has_magic(str(rpath))):  # `get_file` copies whole folders
+        with assigned(
+            _shows_folders, value=has_magic(str(rpath))
+        ):  # `get_file` copies whole folders
             super().get(rpath, lpath, recursive, callback, maxdepth, **kwargs)
 
-    @_showing_folders(shown=True)
+    @assigned(_shows_folders, value=True)
     def get_file(self, rpath: str, lpath: Any = None, *args: Any, **kwargs: Any) -> None:
         """Download one file, or one tag that contains several Parquet files."""
         super().get_file(rpath, lpath, *args, **kwargs)
@@ -367,7 +362,7 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
             for file, name in names.items():
                 super().get_file(file, os.path.join(lpath, name))
 
-    @_showing_folders(shown=False)
+    @assigned(_shows_folders, value=False)
     def put(
         self,
         lpath: Any,
@@ -387,7 +382,7 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
             _check_distinct(path for path in found if os.path.isfile(path))
         super().put(lpath, rpath, recursive, callback, maxdepth, **kwargs)
 
-    @_showing_folders(shown=False)
+    @assigned(_shows_folders, value=False)
     def copy(self, *args: Any, **kwargs: Any) -> None:
         """Copy files within the cluster. Pass `recursive=True` to copy directories."""
         super().copy(*args, **kwargs)
@@ -460,7 +455,7 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
 
     _rm = rm_file
 
-    @_showing_folders(shown=False)
+    @assigned(_shows_folders, value=False)
     def rm(self, path: Any, recursive: bool = False, maxdepth: int | None = None) -> None:
         """Delete files. Pass `recursive=True` to delete directories.
 
