@@ -71,6 +71,11 @@ def find_own_modules() -> list[ModuleType]:
     return [own[name] for name in sorted(own)]
 
 
+def is_own_module(name: str) -> bool:
+    """Return True if a loaded module belongs to the user's program."""
+    return name == "__main__" or _is_own(name, sys.modules[name], _library_directories())
+
+
 def own_names() -> set[str]:
     """Return the names of the user's own modules. Call this inside `own_modules_by_value`."""
     import cloudpickle

@@ -9,6 +9,7 @@ from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
 from peerdisco.spec.batch_limits import BatchLimits
@@ -103,6 +104,7 @@ class TaskFacts:
         asked: The attributes that the job's functions have read. Cached outputs are reused only if
             these attributes have the same values.
         programs: The command lines of the subprocesses that received information about the task.
+        job_folder: A folder that the job's tasks on this node share, if they have real files.
         counts: The task's counters so far, including peerdisco's internal counters.
     """
 
@@ -123,6 +125,7 @@ class TaskFacts:
     file_name: Callable[[], str] = str  # returns the name of the file being read
     setting_up: Callable[[], AbstractContextManager[None]] = nullcontext  # for `per_process`
     has_items: bool = False  # whether it belongs to a job over items
+    job_folder: Path | None = None
     counts: dict[str, int] = field(default_factory=dict)
     watcher: RowWatcher | None = None  # for `bad_records.py`
     findings: Findings = ()  # for `findings.py`, like the next

@@ -1,6 +1,7 @@
 """Tracks the bad records that a task skips, as allowed by `max_bad_records`.
 
-It also lets a map continue after its function has failed on a record.
+It also lets a map continue after its function has failed on a record, if `evidence.py` blames
+that record.
 
 Readers report to `BadRecords` through the `RowWatcher` interface. The job's totals are checked in
 `coordination/state/transitions/job.py`.
@@ -18,6 +19,7 @@ from peerdisco.dataflow.errors import BadRecord, BadRow
 from peerdisco.dataflow.snapshot_records import PairColumns
 from peerdisco.spec.bad_records import LISTED_MAX, SetAside, TooManyBadRecords, over_count
 from peerdisco.spec.reports.masking import Mask
+from peerdisco.worker.evidence import Evidence
 from peerdisco.worker.failed_record import record_text, without_addresses
 from peerdisco.worker.failure import (
     add_note,
@@ -91,20 +93,27 @@ class BadRecords:
             self.unread += count
         self._add(error, record, Place(file, line, row, count))
 
-    def guarded(self, function: Function, take: Take, held_bytes_max: int) -> Function:
+    def guarded(
+        self, function: Function, evidence: Evidence, take: Take, held_bytes_max: int
+    ) -> Function:
         """Wrap a map function so that a call's output is withheld until the call succeeds."""
 
         def guarded_map(entry: Any, params: Any) -> Any:
             try:
                 returned = function(entry, params)
-                if type(returned) is list or not hasattr(returned, "__iter__"):
-                    return returned  # it cannot fail any more, or is a mistake of the program
-                return _buffer_records(iter(watch_early_end(MAP, returned)), take, held_bytes_max)
+                # A list cannot fail any more, and what is no iterable is a mistake of the program.
+                if type(returned) is not list and hasattr(returned, "__iter__"):
+                    records = iter(watch_early_end(MAP, returned))
+                    returned = _buffer_records(records, take, held_bytes_max)
             except Exception as error:
+                rows = rows_in(entry) or 1
+                evidence.note_failure(error, rows)
                 if not is_fault_of_record(error, self._retry_on):
                     raise
-                self._add(error, entry, Place(rows=rows_in(entry) or 1))
+                self._add(error, entry, Place(rows=rows))
                 return ()
+            evidence.note_success()
+            return returned
 
         return guarded_map
 

@@ -79,6 +79,7 @@ SIGNATURES = {
 }
 _PUBLIC_ERRORS = ("peerdisco.errors", "peerdisco.client.errors", "peerdisco.disco.error")
 _IS_BAD_RECORD = "_peerdisco_is_bad_record"
+_IS_BROKEN = "_peerdisco_is_broken"
 _SHORTAGE = "_peerdisco_shortage"
 _STEPS = "_peerdisco_steps"
 _FRAMES = "_peerdisco_frames"
@@ -115,13 +116,15 @@ def explain(
     steps = vars(error).pop(_STEPS, ())
     shortage = vars(error).pop(_SHORTAGE, "")
     frames = escape_surrogates(mask_credentials(vars(error).pop(_FRAMES, "")))
-    kind = _kind_of(error)
+    is_broken = vars(error).pop(_IS_BROKEN, False)
+    vars(error).pop(_IS_BAD_RECORD, None)
+    kind = ErrorKind.WORKER_LOST if is_broken else _kind_of(error)
     out_of_memory = isinstance(error, MemoryError)
     message = escape_surrogates(str(error) if _needs_no_type_name(error) else last_line(error))
     if out_of_memory:
         message = f"the task ran out of memory ({message})"
     is_format = isinstance(error, BadRow | UnreadableKind)  # the message names file and line
-    has_trace = out_of_memory or (kind is ErrorKind.USER and not is_format)
+    has_trace = out_of_memory or is_broken or (kind is ErrorKind.USER and not is_format)
     packed = functions.payload.sources if functions else b""
     trace = (frames or traceback_of(error, (packed, *sources))) if has_trace else ""
     if trace and functions and not out_of_memory:
@@ -264,6 +267,12 @@ def blame_record(error: Exception, is_bad_record: bool) -> None:
     vars(error)[_IS_BAD_RECORD] = is_bad_record
 
 
+def blame_process(error: Exception) -> Exception:
+    """Mark and return an exception after which the task is retried as after a crash."""
+    vars(error)[_IS_BROKEN] = True
+    return error
+
+
 def blame_steps(error: Exception, operators: tuple[int, ...]) -> None:
     """Record which operators of a query have raised an exception, unless that is known."""
     vars(error).setdefault(_STEPS, operators)
@@ -282,7 +291,7 @@ def blame_shortage(error: Exception, reason: str) -> Exception:
 
 
 def is_fault_of_record(error: Exception, retry_on: tuple[type[Exception], ...]) -> bool:
-    """Return True if an error is caused by the record itself, so that skipping it is safe."""
+    """Return False for an error that is never skipped. `evidence.py` judges a function's others."""
     codes = (frame.f_code for frame, _ in traceback.walk_tb(error.__traceback__))
     if any(
         member.co_qualname in _OF_THE_TASK and member.co_filename.startswith(_OURS)

@@ -47,6 +47,7 @@ from peerdisco.spec.bad_records import (
     over_count,
     over_share,
 )
+from peerdisco.spec.calls.timed_calls import explain_lack_of_success
 from peerdisco.spec.inputs.findings import BYTES_MAX, TOO_LARGE, Findings, merge_findings, size_of
 from peerdisco.spec.messages.task_messages import WHOLE, Assignment, SideResults
 from peerdisco.spec.reports.counters import sum_counters
@@ -60,7 +61,7 @@ from peerdisco.spec.shuffle.contributions import (
 )
 from peerdisco.spec.shuffle.sampling import choose_sample_inputs, keys_per_task
 from peerdisco.spec.writing.column_orders import order_warnings
-from peerdisco.spec.writing.written_output import is_writing
+from peerdisco.spec.writing.written_output import COMMIT, is_writing
 from peerdisco.worker.bad_records import listing
 from peerdisco.worker.context import TaskContext
 from peerdisco.worker.loading import Functions, WorkerOptions
@@ -297,10 +298,17 @@ class LocalRunner:
         problem = over_count(self._spec.options.max_bad_records, self.bad_records.total)
         if is_complete and not problem:
             problem = over_share(self._spec, [self._tallies.get(n, {}) for n in range(stage + 1)])
+        if is_complete and not problem and self._is_last_chance(stage):
+            counters = (pair for counts in self.counters.values() for pair in counts.items())
+            problem = explain_lack_of_success(counters)
         if problem:
             too_many = TooManyBadRecords(problem)
             too_many.add_note(listing(self._bad_records))
             raise too_many
+
+    def _is_last_chance(self, stage: int) -> bool:
+        """Return True if no later stage calls the job's functions."""
+        return all(later.name == COMMIT for later in self._spec.stages[stage + 1 :])
 
     def _run(self, request: RunTask) -> list[Segment]:
         kept = self._persistent
@@ -311,7 +319,12 @@ class LocalRunner:
         )
         task = task_for(request, functions, self._files, no_foreign_task)
         context = TaskContext(
-            request, functions, self._files, self._folder, has_files=kept is not None
+            request,
+            functions,
+            self._files,
+            self._folder,
+            has_files=kept is not None,
+            job_folder=self._folder,
         )
         with closing(context.steps(task)) as steps:
             try:

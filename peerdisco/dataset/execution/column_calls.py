@@ -12,6 +12,7 @@ import pyarrow as pa
 from peerdisco.dataflow.collect import columns
 from peerdisco.dataflow.snapshot_records import take_chunk
 from peerdisco.dataflow.values.models import without_models
+from peerdisco.dataflow.values.tensors import copy_for_table
 from peerdisco.dataset.execution.row_places import RowPlaces
 from peerdisco.dataset.execution.watching import Watch
 from peerdisco.dataset.plan.programs import Operator
@@ -69,7 +70,7 @@ class ColumnCalls:
         for first in rows:
             table = pending.popleft()
             results = self._call_each(table, chain([first], islice(rows, len(table) - 1)))
-            while chunk := take_chunk(results, count):
+            while chunk := take_chunk(results, count, copy_for_table):
                 extended = self._extend(table, *columns(chunk))
                 yield extended
                 count = min(2 * count, batch_rows(extended), OBJECTS_MAX)
@@ -82,16 +83,13 @@ class ColumnCalls:
 
     def _call_each(self, table: pa.Table, rows: Iterable[Arguments]) -> Iterator[tuple[int, Any]]:
         """Yield the index and the result of each row for which the function succeeds."""
-        function: Callable[..., Any] = resolve_per_process(self._step.function)
+        function: Callable[..., Any] = resolve_per_process(self._watch.wrap())
         is_watched = self._places.is_parallel
         for index, arguments in enumerate(rows):
             try:
                 if is_watched:
                     self._places.row = self._first_row + index
-                    named = dict(zip(self._step.columns, arguments, strict=True))
-                    yield index, self._watch.call_with_values(named)
-                else:
-                    yield index, function(*arguments)
+                yield index, function(*arguments)
             except Exception as error:
                 self._reject_row(error, table, index)
 

@@ -36,6 +36,13 @@ def refuse_lost_frames(rows: Iterable[Any], step: Step) -> Iterator[Any]:
         yield row
 
 
+def has_open_images(values: Iterable[Any]) -> bool:
+    """Return True if values contain an image that pickling would decode or cut to one frame."""
+    image_class = getattr(sys.modules.get("PIL.ImageFile"), "ImageFile", None)
+    images = _find_instances(list(values), image_class) if image_class else ()
+    return any(vars(image).get("fp") or _has_several_frames(image) for image in images)
+
+
 def _find_instances(values: Any, kind: type, depth: int = DEPTH_MAX) -> Iterator[Any]:
     """Yield the instances of `kind` among `values`, including nested ones."""
     if depth < 0 or _SCALARS.issuperset(types_of(values)):

@@ -46,8 +46,8 @@ from peerdisco.worker.inputs.early_ends import watch_early_end
 
 Reject = Callable[[Exception, Any], None]
 """A callback that reports a row or table as a bad record, or raises the error."""
-Invoke = Callable[[Any, pa.Table, int], Any]
-"""Calls a batch function, given its argument, the batch, and the index of the first row."""
+Invoke = Callable[[pa.Table, int], Iterable[pa.Table]]
+"""Applies a batch function to a batch, given the index of its first row."""
 Decode = Callable[[Iterator[Any]], Iterable[Any]]
 """A function that converts the records from a task's reader to rows or tables."""
 
@@ -292,7 +292,7 @@ def _flat_call_each(
         yield (
             result
             if type(result) is list
-            else _all_or_none(check_flat_map_result(result), row, reject)
+            else _reject_late(check_flat_map_result(result), row, reject)
         )
 
 
@@ -303,9 +303,19 @@ def check_flat_map_result(result: Any) -> Iterable[Any]:
     return watch_early_end("flat_map", result)
 
 
-def _all_or_none(result: Iterable[Any], row: Any, reject: Reject) -> Iterator[Any]:
+def complete_result(method: str, result: Any) -> Any:
+    """Do what is left of a row function's call, so that the call cannot fail afterwards."""
+    if method == "filter":
+        return _to_bool(result)
+    is_lazy = isinstance(result, Iterable) and not isinstance(result, list | str | bytes | Mapping)
+    if method == "flat_map" and is_lazy:
+        return [deep_copy(output) for output in watch_early_end(method, result)]
+    return result
+
+
+def _reject_late(result: Iterable[Any], row: Any, reject: Reject) -> Iterator[Any]:
     try:
-        yield from [deep_copy(output) for output in result] if are_allowed() else result
+        yield from result
     except Exception as error:
         reject(error, row)
 
@@ -331,27 +341,33 @@ class BatchFunction(Function):
             yield from self._call(batch, first, reject, invoke, bisection)
             first += len(batch)
 
+    def compute(self, call: Callable[[Any], Any], batch: pa.Table) -> Iterator[pa.Table]:
+        """Convert a batch, pass it to the function through `call`, and convert the result."""
+        converted = Batch(batch, self.format)
+        try:
+            yield from converted.convert_result(call(converted.argument))
+        except AttributeError as error:
+            if error.obj is converted.argument:
+                error.add_note(
+                    f"The function receives format={self.format!r}. The formats are "
+                    f"{', '.join(FORMATS)}."
+                )
+            raise
+
     def _call(
         self, batch: pa.Table, first: int, reject: Reject, invoke: Invoke, bisection: Bisection
     ) -> Iterator[pa.Table]:
         resolve_per_process(self.function)  # A failed setup must not be repeated for each half.
-        call = Batch(batch, self.format)
         counts = Task.unasked.counts if Task.unasked else {}
         counts_before = dict(counts)
         try:
-            result = call.convert_result(invoke(call.argument, batch, first))
-            yield from list(result) if are_allowed() else result
+            yield from invoke(batch, first)
             bisection.note_success(len(batch))
             return
         except BadQuery:
             raise
         except Exception as error:
             bisection.note_failure(len(batch))
-            if isinstance(error, AttributeError) and error.obj is call.argument:
-                error.add_note(
-                    f"The function receives format={self.format!r}. The formats are "
-                    f"{', '.join(FORMATS)}."
-                )
             if self.rows is None or len(batch) == 1 or not are_allowed():
                 reject(error, batch)
                 return

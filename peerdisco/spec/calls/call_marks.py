@@ -6,7 +6,8 @@ the file into memory (`worker/process/call_marks.py`), so an update needs no sys
 The file consists of blocks. Block 0 begins with three numbers: the block of the function that is
 running, or 0, the number of blocks, and the number of threads that wait for a `per_process` object
 to be built. Every other block describes the latest call of one function. If a call exceeds its
-`call_timeout`, the process appends its stack traces and exits.
+`call_timeout`, the process appends its stack traces and exits. A process whose function has stopped
+working appends `BROKEN` and the reason instead.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ ROW_NUMBER = "\x01"
 """Stands for the number of the call's first row in a text, which then suits every call."""
 TIMED_OUT = "a call exceeded its call_timeout"
 """The `reason` of a call that has ended its process by taking too long."""
+BROKEN = b"\x02"
 
 
 class MarkedCall(Message, frozen=True, array_like=True):
@@ -62,6 +64,8 @@ def decode_marks(data: bytes, reason: str) -> Marks | None:
     first, rows, may_skip, padded = BLOCK.unpack_from(data, block * BLOCK_BYTES)
     text = padded.rstrip(b"\0").decode(errors="ignore").replace(ROW_NUMBER, f"{first + 1:,}")
     stacks = data[blocks * BLOCK_BYTES :]
-    if stacks:
+    if stacks.startswith(BROKEN):
+        reason, stacks = stacks.removeprefix(BROKEN).decode(errors="ignore"), b""
+    elif stacks:
         reason = TIMED_OUT
     return Marks(MarkedCall(block, first, rows, may_skip, text, reason), stacks)

@@ -15,8 +15,9 @@ from contextlib import contextmanager, suppress
 from itertools import chain, islice
 from typing import Any, BinaryIO, ClassVar
 
-from peerdisco.spec.calls.call_marks import BLOCK, BLOCK_BYTES, MarkedCall
+from peerdisco.spec.calls.call_marks import BLOCK, BLOCK_BYTES, BROKEN, MarkedCall
 from peerdisco.spec.reports.counters import BUSY, Counters
+from peerdisco.spec.reports.masking import Mask
 from peerdisco.spec.running_task import RUNNING
 
 FIRST_CALL_FACTOR = 5
@@ -41,7 +42,7 @@ class CallMarks:
     def __init__(
         self, path: str = "", crashes: Sequence[MarkedCall] = (), *, is_retry: bool = False
     ) -> None:
-        self._is_retry = is_retry
+        self.is_retry = is_retry
         self.crashes = crashes
         self.sampled: dict[int, str] = {}
         self._path = path
@@ -88,6 +89,25 @@ class CallMarks:
     def describe(self, block: int, first: int, rows: int, text: bytes, *, may_skip: bool) -> None:
         """Describe the next call of a function. See `MarkedCall`."""
         BLOCK.pack_into(self._memory, block * BLOCK_BYTES, first, rows, may_skip, text)
+
+    def read(self, block: int) -> bytes:
+        """Return the description of a function's latest call, for `crash`."""
+        return bytes(self._memory[block * BLOCK_BYTES : (block + 1) * BLOCK_BYTES])
+
+    def crash(self, block: int, call: bytes, reason: str) -> None:
+        """End the process as if a `call` had crashed it, so that the node runs the task again.
+
+        An empty `call` suspects no row. This returns if the task has no process of its own.
+        """
+        if self._file is None:
+            return
+        call = call or BLOCK.pack(-1, 0, True, b"a task began")
+        self._memory[block * BLOCK_BYTES : (block + 1) * BLOCK_BYTES] = call
+        self._numbers[0] = block
+        with suppress(OSError):
+            self._file.write(BROKEN + Mask.current.apply(reason).encode(errors="backslashreplace"))
+            self._file.flush()
+        os._exit(1)
 
     def run(
         self,
@@ -160,7 +180,7 @@ class CallMarks:
                 yield self._mark_each(block, chain([row], islice(remaining, TIMED_ROWS - 1)), first)
                 first += TIMED_ROWS
                 is_quick = time.monotonic() - began < TIMED_ROWS * QUICK_ROW_S
-                if is_quick and not (is_last_try or self._is_retry):
+                if is_quick and not (is_last_try or self.is_retry):
                     yield islice(remaining, UNMARKED_ROWS)
                     first += UNMARKED_ROWS
 

@@ -194,7 +194,7 @@ def test_outage_setup_and_limit_errors_are_not_treated_as_bad_records(inline, ca
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("kinds", [(ValueError, ConnectionError), (RuntimeError, KeyError)])
+@pytest.mark.parametrize("kinds", [(ValueError, ConnectionError), (ValueError, RuntimeError)])
 def test_a_map_may_blame_the_record_for_another_error(inline, kinds):
     assert 1 == inline("1\n", map=lambda line, _: wrapping(*kinds)(line)).bad_records().total
 

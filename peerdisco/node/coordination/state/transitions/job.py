@@ -25,7 +25,7 @@ from peerdisco.node.coordination.state.tasks import StageState
 from peerdisco.node.coordination.state.transitions.losses import close_reopened
 from peerdisco.node.coordination.state.transitions.mutations import discard_all_work, retire_attempt
 from peerdisco.spec.bad_records import COUNTER, Tally, add_to, over_count, over_share
-from peerdisco.spec.calls.timed_calls import explain_lack_of_success
+from peerdisco.spec.calls.timed_calls import NO_SUCCESS, explain_lack_of_success, has_outcomes
 from peerdisco.spec.left_files import BYTES_COUNTER, FILES_COUNTER, TOO_MANY
 from peerdisco.spec.messages.task_messages import ErrorKind, TaskError
 from peerdisco.spec.reports.counters import ROWS_TAKEN, name_counters, sum_counters, unpack_counters
@@ -107,8 +107,7 @@ def check_bad_records(state: JobState) -> None:
     """Set the job's fatal error if it exceeds `max_bad_records`.
 
     An absolute limit applies to the total of all stages so far. A fractional limit applies to each
-    stage separately, once that stage is complete. No limit allows a step to lose all its rows to
-    timeouts.
+    stage separately, once that stage is complete. No limit allows a step to lose all its rows.
     """
     if state.spec is None:
         return
@@ -130,12 +129,14 @@ def check_bad_records(state: JobState) -> None:
     if problem:
         message = f"{problem}; `peerdisco job bad-records {state.spec.name}` lists them"
         state.fatal_error = TaskError(ErrorKind.USER, message)
-    elif total and (message := _judge_timeouts(state, state.spec)):
+    elif total and (message := _judge_steps(state, state.spec)):
+        if message.startswith(NO_SUCCESS):
+            message += f"; `peerdisco job bad-records {state.spec.name}` lists them"
         state.fatal_error = TaskError(ErrorKind.USER, message)
 
 
-def _judge_timeouts(state: JobState, spec: JobSpec) -> str:
-    """Return an error message if a step has only timed out, or else "".
+def _judge_steps(state: JobState, spec: JobSpec) -> str:
+    """Return an error message if a step has skipped rows without any success, or else "".
 
     A step whose rows were divided runs in one stage. It is judged before later stages can fail for
     lack of rows. Other steps may span stages, so their verdict waits until only the commit is left.
@@ -145,13 +146,29 @@ def _judge_timeouts(state: JobState, spec: JobSpec) -> str:
     reuse = spec.reuse or Reuse()
     has_uncounted_calls = reuse.resumes and not supports(reuse.resumed_wire, Feature.TIMED_CALLS)
     counters: list[tuple[str, int]] = []
+    reusing: list[StageState] = []
     for number, stage in enumerate(complete):
         totals = state.totals(number)
         is_due = is_last_chance or ROWS_TAKEN in stage.counter_names
         # The tasks of an earlier release do not count their calls, which may have succeeded.
         if is_due and not (has_uncounted_calls and totals.reused):
             counters += name_counters(stage.counter_names, totals.counts)
-    return explain_lack_of_success(counters)
+            reusing += [stage] if totals.reused else []
+    message = explain_lack_of_success(counters)
+    is_excused = message.startswith(NO_SUCCESS) and any(map(_has_uncounted_success, reusing))
+    return "" if is_excused else message
+
+
+def _has_uncounted_success(stage: StageState) -> bool:
+    """Return True if a stage reuses rows from a job that did not count its calls.
+
+    That job had no `max_bad_records`, or ran on an earlier release.
+    """
+    return any(
+        not has_outcomes(name_counters(stage.counter_names, unpack_counters(task.counters)))
+        for task in stage.tasks
+        if task.done and task.made_by and task.records_in
+    )
 
 
 def _get_bad_records(stage: StageState, counts: Mapping[int, int]) -> int:
