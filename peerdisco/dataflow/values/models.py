@@ -1,4 +1,4 @@
-"""Converts dataclasses and pydantic models to plain values that a table column can hold."""
+"""Converts dataclasses, pydantic models and tensors to values that a table column can hold."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from itertools import chain
 from pathlib import PurePath
 from typing import Any
 
+from peerdisco.dataflow.values.tensors import is_tensor, may_be_tensor, to_numpy
 from peerdisco.native import types_of
 
 DEPTH_MAX = 32
@@ -26,7 +27,7 @@ def without_models(values: list[Any]) -> list[Any]:
     """Convert a column's dataclasses, pydantic models and Enum members to plain values.
 
     A dataclass or a model becomes a dictionary, and an Enum member becomes its value. `pandas.NA`
-    and `pandas.NaT` become None.
+    and `pandas.NaT` become None, and tensors become NumPy arrays.
     """
     return list(map(as_plain, values)) if _contain_models(values) else values
 
@@ -36,6 +37,8 @@ def as_plain(value: Any) -> Any:
     kind = type(value)
     if kind.__name__ in MISSING_TYPES:
         return None
+    if is_tensor(value):
+        return to_numpy(value)
     if isinstance(value, Enum):
         return as_plain(value.value)
     if hasattr(kind, "model_dump"):
@@ -73,7 +76,7 @@ def _contain_models(values: Sequence[Any]) -> bool:
 
 def _needs_conversion(kind: type) -> bool:
     is_special = kind.__name__ in MISSING_TYPES or issubclass(kind, Enum | PurePath)
-    return is_special or is_model(kind) or _is_of_pydantic(kind)
+    return is_special or is_model(kind) or may_be_tensor(kind) or _is_of_pydantic(kind)
 
 
 def _is_of_pydantic(kind: type) -> bool:

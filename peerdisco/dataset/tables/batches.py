@@ -25,6 +25,7 @@ from peerdisco.dataflow.columns.json_types import JSON, has_json
 from peerdisco.dataflow.columns.nesting import inner_arrays, inner_types, types_within
 from peerdisco.dataflow.columns.tables import as_table, copy_table
 from peerdisco.dataflow.errors import shown
+from peerdisco.dataflow.values.tensors import is_tensor, may_be_tensor, to_numpy
 from peerdisco.dataset.tables.former_json import mark_former_json
 from peerdisco.dataset.tables.rows import (
     Chunk,
@@ -39,6 +40,7 @@ from peerdisco.dataset.tables.rows import (
 from peerdisco.dataset.tables.schemas import VALUE, common_column_type
 from peerdisco.dataset.tables.traced_columns import TracedColumns
 from peerdisco.errors import BadQuery
+from peerdisco.native import types_of
 
 _NULL, _NAN = np.array([0x7FFD_1500_0000_0000, 0x7FFD_2A00_0000_0000], "u8").view("f8")
 """Two NaN bit patterns that distinguish null from a real NaN, even after a cast to float32."""
@@ -141,6 +143,8 @@ class BatchOriginals:
             yield mark_former_json(_with_canonical_json(table), self._json_names)
 
     def _convert(self, result: Any) -> Iterator[pa.Table]:
+        if is_tensor(result):
+            result = to_numpy(result)
         if isinstance(result, Iterator) and not is_table(result):
             yield from chain.from_iterable(map(self._convert, result))
         elif isinstance(result, list):
@@ -151,6 +155,7 @@ class BatchOriginals:
             yield self._restore_nulls_and_zones(table)
         elif isinstance(result, Mapping | np.ndarray):
             named = dict(result) if isinstance(result, Mapping) else {VALUE: result}
+            named |= {name: to_numpy(item) for name, item in named.items() if is_tensor(item)}
             renamed = {
                 name: original
                 for name in named
@@ -175,7 +180,8 @@ class BatchOriginals:
             )
         elif getattr(result, "shape", None) != (0, 0):
             is_frame = type(result).__name__ == "DataFrame"
-            table = convert_frame(result, self.recover_frame(result) if is_frame else {})
+            arrays = self.recover_frame(result) | _convert_tensor_cells(result) if is_frame else {}
+            table = convert_frame(result, arrays)
             yield copy_table(self._restore_nulls_and_zones(table))
 
     def recover_frame(self, frame: Any) -> dict[str, Any]:
@@ -265,6 +271,20 @@ def convert_frame(frame: Any, arrays: Mapping[str, Any]) -> pa.Table:
     for name, array in arrays.items():
         table = table.set_column(table.column_names.index(name), name, array)
     return table
+
+
+def _convert_tensor_cells(frame: Any) -> dict[str, Any]:
+    """Return Arrow arrays for the columns of a pandas frame that have a tensor in each cell."""
+    columns = frame.items() if hasattr(frame, "items") else ()
+    return {
+        name: infer_array(name, [None if is_missing(cell) else cell for cell in cells])
+        for name, cells in columns
+        if isinstance(name, str) and cells.dtype == object and _has_tensor(cells.tolist())
+    }
+
+
+def _has_tensor(cells: list[Any]) -> bool:
+    return any(map(may_be_tensor, types_of(cells))) and any(map(is_tensor, cells))
 
 
 def _with_canonical_json(table: pa.Table) -> pa.Table:

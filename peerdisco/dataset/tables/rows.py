@@ -20,9 +20,10 @@ from peerdisco.dataflow.columns.json_types import JSON, JsonText
 from peerdisco.dataflow.columns.nesting import inner_types, is_extension, types_within
 from peerdisco.dataflow.columns.tables import as_table
 from peerdisco.dataflow.errors import shown
-from peerdisco.dataflow.snapshot_records import take_chunk
+from peerdisco.dataflow.snapshot_records import Copier, copy_part, take_chunk
 from peerdisco.dataflow.texts.json_documents import NESTING_MAX
 from peerdisco.dataflow.values.models import as_plain, is_model, without_models
+from peerdisco.dataflow.values.tensors import copy_for_table
 from peerdisco.dataset.sql.engine import batch_rows
 from peerdisco.dataset.tables.json_originals import resolve_returned
 from peerdisco.dataset.tables.schemas import (
@@ -100,7 +101,7 @@ def column_values(table: pa.Table, name: str) -> list[Any]:
 
 
 def convert_in_chunks(
-    rows: Iterable[Any], convert: Callable[[list[Any]], pa.Table]
+    rows: Iterable[Any], convert: Callable[[list[Any]], pa.Table], copy: Copier = copy_for_table
 ) -> Iterator[pa.Table]:
     """Convert rows to tables, in chunks of increasing size.
 
@@ -108,7 +109,7 @@ def convert_in_chunks(
     """
     pairs = zip(rows, repeat(None))
     count = 1
-    while chunk := take_chunk(pairs, count):
+    while chunk := take_chunk(pairs, count, copy):
         table = convert(columns(chunk)[0])
         yield table
         count = min(8 * count, batch_rows(table), OBJECTS_MAX)  # later rows may be larger
@@ -299,7 +300,7 @@ def _measure_nesting(data_type: pa.DataType) -> int:
 
 def pickle_rows(rows: Iterable[Any]) -> Iterator[pa.Table]:
     """Pickle arbitrary Python rows into Arrow tables, so that they can pass between stages."""
-    return convert_in_chunks(rows, lambda batch: pack_objects(batch, len(batch)))
+    return convert_in_chunks(rows, lambda batch: pack_objects(batch, len(batch)), copy_part)
 
 
 def pack_objects(objects: list[Any], rows: int) -> pa.Table:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+import os
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
 from peerdisco.messages import JobSpec
 from peerdisco.spec.reports.masking import Mask
-from peerdisco.spec.resources import Variables
+from peerdisco.spec.resources import Resources, Variables, list_gpu_defaults, task_variables
 from peerdisco.spec.variables import MASK_ONLY, MissingSecret, find_passwords, secrets_from
 from peerdisco_common.bounded import BoundedDict
 
@@ -31,6 +32,11 @@ class ProcessVariables:
     inherited: Variables = ()
     mask: Mask = field(default_factory=Mask)
     masked: tuple[str, ...] = ()
+
+    def list_for_task(self, asked: Resources, devices: Sequence[str]) -> Variables:
+        """Return the variables to set in a task's process, given its resources and GPUs."""
+        known = {*(dict(self.inherited) or os.environ), *dict(self.own)}
+        return self.own + task_variables(asked, devices) + list_gpu_defaults(asked, known)
 
 
 NO_VARIABLES = ProcessVariables()

@@ -80,7 +80,6 @@ from peerdisco.spec.messages.task_messages import (
     TaskError,
 )
 from peerdisco.spec.reports.timing import Phase, Stopwatch
-from peerdisco.spec.resources import task_variables
 from peerdisco.spec.shuffle.contributions import INFERRED_TYPES, MARK
 from peerdisco.spec.variables import MissingSecret
 from peerdisco.worker.messages import (
@@ -608,7 +607,7 @@ class Runner:
             installer=self.installer,
             inline_bytes_max=LOGGED_BYTES_MAX if assignment.final else 0,
             masked=running.variables.masked,
-            variables=running.variables.own + task_variables(assignment.resources, gpus),
+            variables=running.variables.list_for_task(assignment.resources, gpus),
             marks_path=f"{work}.calls",
             crashes=tuple(running.crashes),
             node_bytes=self._offered.memory_bytes,
