@@ -6,12 +6,14 @@ A side result is a value that a task stores under a key, apart from its output.
 from __future__ import annotations
 
 import re
+from hashlib import blake2b
 from typing import Any
 
 from peerdisco.dataflow.texts.decoding import origin_of
 from peerdisco.spec.running_task import RUNNING, TaskFacts
 from peerdisco.spec.shuffle.contributions import MARK
 from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.codec import encode
 
 KEY = re.compile(r"[A-Za-z0-9_\-@:]{1,256}")
 ANY = "*"
@@ -20,6 +22,7 @@ KEYS_MAX = 1000
 """The maximum number of side results per task."""
 SIDE_BYTES_MAX = 32 << 20
 """The maximum total size of a task's side results."""
+USED_BYTES = 16
 PREFIXES_MAX = 256
 """For how many prefixes a process remembers the values."""
 
@@ -124,7 +127,23 @@ def get(key: str) -> bytes | None:
     kept: dict[str, bytes] = Task.side_results
     if str(key).endswith(ANY) or str(key).startswith(MARK):
         return None
-    return kept[key] if key in kept else RUNNING.ask(key).get(key)
+    if key in kept:
+        return kept[key]
+    value = RUNNING.ask(key).get(key)
+    note_use(key, b"" if value is None else blake2b(value).digest())
+    return value
+
+
+def hash_used(facts: TaskFacts) -> bytes:
+    """Return a hash of all that `note_use` has recorded for a task, or b"" if there is nothing."""
+    used = sorted(facts.used.items())
+    return blake2b(encode(used), digest_size=USED_BYTES).digest() if used else b""
+
+
+def note_use(name: str, version: bytes) -> None:
+    """Record what the task has learnt from earlier stages, which may still be running."""
+    if Task.unasked is not None:
+        Task.unasked.used.setdefault(name, version)
 
 
 def values_with(prefix: str) -> tuple[bytes, ...]:

@@ -132,6 +132,7 @@ class TaskFacts:
     reported: dict[tuple[str, bytes], None] | None = None  # None if the task may not report
     exact_formats: set[str] = field(default_factory=set)  # see `dataflow/texts/csv_exact.py`
     put_version: int | None = None  # for `values_with`
+    used: dict[str, bytes] = field(default_factory=dict)  # for `Finished.used`
     is_repeated: bool = False  # for `findings.py`
     contributed: tuple[Contributed, ...] = ()  # for `contributions.py`, like the next
     sizes: dict[str, int] = field(default_factory=dict)  # of the task's own contributions

@@ -370,6 +370,7 @@ class _Attempt:
             counters=self._context.counters,
             findings=self._context.findings,
             operators=self._context.operators,
+            used=self._context.used,
         )
 
     def failed(self, error: BaseException, worker: str, warnings: tuple[str, ...]) -> Failed:

@@ -108,6 +108,8 @@ class StageTask(Task):
     def run(self) -> Generator[None, None, list[Segment]]:
         interface = Interface(self._add, self._by_key, self._request, self._enter)
         state = self._call("init", interface, self._params)
+        if self._assignment.is_warm_up:
+            self._stage.process.peerdisco_warm_up(interface)  # type: ignore[union-attr]
         if self._stage.combine or self._stage.input_hook:
             yield from self._wait_for_all()
         while True:

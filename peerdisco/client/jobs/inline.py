@@ -399,7 +399,7 @@ def _reconstruct_task(
             if share:
                 inputs = [entry for entry in inputs if share.includes(entry.producer, entry.label)]
             return _LocalTask(first, inputs, share=task_view.share or WHOLE)
-        if stage_spec.gathered_bytes:
+        if stage_spec.gathered_bytes or (stage_spec.overlaps and stage_spec.gpus):
             raise BadJob(
                 f"stage {stage_spec.name} gathers the outputs of other tasks, so its tasks cannot "
                 "be repeated alone. To debug it, run the query with runner='inline'"

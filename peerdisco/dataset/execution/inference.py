@@ -55,7 +55,7 @@ from peerdisco.dataset.tables.schemas import (
 )
 from peerdisco.errors import BadQuery
 from peerdisco.functions.findings import findings, report_finding
-from peerdisco.functions.task import Task, put, values_with
+from peerdisco.functions.task import Task, note_use, put, values_with
 from peerdisco.spec.shuffle.contributions import INFERRED_TYPES
 from peerdisco.worker.failure import blame_shortage
 
@@ -102,8 +102,9 @@ class Bindings:
         if node not in self._known:
             step = node.step
             if isinstance(step, Tabulate) and step.schema is None:
-                notes = self._notes(_prefix(node))
-                self._known[node] = Binding(_inferred_schema(notes, step.is_irregular))
+                schema = _inferred_schema(self._notes(_prefix(node)), step.is_irregular)
+                note_use(_prefix(node), _serialize(schema))
+                self._known[node] = Binding(schema)
             else:
                 self._known[node] = bind(node, self._engine, self.schema)
         return self._known[node]

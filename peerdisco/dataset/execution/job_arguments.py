@@ -17,9 +17,10 @@ from peerdisco.dataset.execution.statement_tasks import StatementProcess
 from peerdisco.dataset.execution.tasks import Process
 from peerdisco.dataset.execution.text_inputs import find_text_inputs
 from peerdisco.dataset.plan.describing import Description, shorten
+from peerdisco.dataset.plan.dividing import Divide
 from peerdisco.dataset.plan.exchanges import Exchange, Sharing
 from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
-from peerdisco.dataset.plan.parallel import GATHERED_BYTES, choose_group_length
+from peerdisco.dataset.plan.parallel import GATHERED_BYTES, GPU_TASK_BATCHES, choose_group_length
 from peerdisco.dataset.plan.programs import NO_ROWS
 from peerdisco.dataset.plan.python_steps import Function, Read, RowFunction
 from peerdisco.dataset.plan.query_root import list_query_texts
@@ -109,6 +110,8 @@ class JobArguments:
                 "beside": tuple(sorted(stage.beside)),
                 "divides": _may_divide(stage),
                 "sides": tuple(stage.sides),
+                "overlaps": _may_overlap(stage),
+                "gathered_rows": _choose_gathered_rows(stage),
                 "subject": self.label.subject if is_first else "",
                 "plan": description.steps(self.label.sql) if is_first else (),
                 "calls": tuple(self.limits[number] for number in _limited_steps(stage)),
@@ -190,6 +193,15 @@ def _choose_gathered_bytes(stage: Stage) -> int:
     return GATHERED_BYTES if stage.nodes else PASSED_BYTES
 
 
+def _choose_gathered_rows(stage: Stage) -> int:
+    """Return the size of a GPU step's tasks, unless the user has chosen one."""
+    steps = (node.step for node in stage.program.inputs.values())
+    own = [s for s in steps if isinstance(s, Divide) and s.arrival == stage.program.number]
+    if not (stage.resources or {}).get("gpus") or len(own) != 1 or own[0].task_rows:
+        return 0
+    return GPU_TASK_BATCHES * own[0].batch_rows if _may_overlap(stage) else 0
+
+
 def _choose_group_lengths(plan: PhysicalPlan) -> Iterator[tuple[str, int]]:
     consumers = find_consumers(plan.root)
     for node in walk(plan.root):
@@ -213,6 +225,22 @@ def _limited_steps(stage: Stage) -> Iterable[int]:
     return dict.fromkeys(
         step.number for step in steps if isinstance(step, RowFunction) and step.number
     )
+
+
+def _may_overlap(stage: Stage) -> bool:
+    """Return True if a stage may start while the stage before it runs.
+
+    Its tasks may have to run twice, so it must not call functions that may keep state or have call
+    limits. Joins, sorts and totals need the sizes of all their rows first.
+    """
+    arriving = [node.step for node in stage.program.inputs.values()]
+    if stage.inputs or any(type(step) not in (Exchange, Divide) for step in arriving):
+        return False
+    steps = (node.step for node in stage.program.operators)
+    if _limited_steps(stage) or any(isinstance(s, Function) and not s.parallel for s in steps):
+        return False
+    is_divided = any(isinstance(node.step, Function) for node in stage.nodes)
+    return stage.is_shuffled is False and (stage.is_gathered or is_divided)
 
 
 def _may_divide(stage: Stage) -> bool:

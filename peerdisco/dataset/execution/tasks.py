@@ -8,7 +8,7 @@ next exchanges. `evaluation.py` computes the rows, and `sending.py` writes them.
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import groupby
@@ -38,6 +38,7 @@ from peerdisco.dataset.plan.programs import NO_ROWS, Operator, Program, find_rea
 from peerdisco.dataset.plan.python_steps import Function
 from peerdisco.errors import BadQuery
 from peerdisco.functions.findings import findings
+from peerdisco.program.per_process import resolve_per_process
 from peerdisco.spec.inputs.stage_inputs import HAND_OVER
 from peerdisco.spec.messages.task_messages import WHOLE
 from peerdisco.spec.reports.counters import ROWS_TAKEN
@@ -105,6 +106,13 @@ class Process:
         # A pruned output lacks rows that another kind of join in a later stage would need.
         pruned = [(name, limits.name, pairs) for name, limits, pairs in program.pruned]
         return (whole, pruned) if pruned else whole
+
+    def peerdisco_warm_up(self, interface: Any) -> None:
+        """Load the stage's models before its first rows exist."""
+        self.session(interface.memory_bytes, interface.grown_bytes)
+        with suppress(Exception):  # A task with rows reports the error, if there are any rows.
+            for function in self.peerdisco_functions:
+                resolve_per_process(function)
 
     def __call__(self, interface: Any, _state: None, label: int, records: Any) -> None:
         session = self.session(interface.memory_bytes, interface.grown_bytes)

@@ -18,6 +18,8 @@ from peerdisco.dataset.plan.stateful import may_keep_state
 
 GATHERED_BYTES = 64 << 20
 """The size up to which the outputs of small tasks are combined, and so the size of a part."""
+GPU_TASK_BATCHES = 16
+"""How many batches a task of a GPU step should have, because the GPU idles between two tasks."""
 GROUP_BATCHES = 4
 GROUP_FILES_MIN = 16
 GROUP_FILES_MAX = 256

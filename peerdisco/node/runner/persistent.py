@@ -74,7 +74,9 @@ def choose_processes_to_end(
     if 0 < memory_bytes <= new.resources.memory_bytes:
         surviving.clear()
     elif memory_bytes:
-        sizes = {index: process.resources.memory_bytes for index, process in surviving.items()}
+        # A process with a GPU ends last, because its model is the slowest to load again.
+        ranked = sorted(surviving, key=lambda index: bool(idle[index].devices))
+        sizes = {index: idle[index].resources.memory_bytes for index in ranked}
         taken = sum(process.resources.memory_bytes for process in (new, *running))
         _make_room(surviving, sizes, memory_bytes - taken)
     return [index for index in range(len(idle)) if index not in surviving]

@@ -426,14 +426,15 @@ class Runner:
         """Read a blob that many tasks of a job need. Raises blob storage errors and OSError."""
         return await self._job_blobs.read(job, url)
 
-    def release(self, job: str, stage: int, last: int) -> None:
-        """Delete the outputs of a stage's attempts, up to the attempt number `last`.
+    def release(self, job: str, stage: int, last: int, spared: Sequence[int] = ()) -> None:
+        """Delete the outputs of a stage's attempts up to the number `last`, except `spared`.
 
         Calling this again is harmless. Outputs that were written before this node restarted stay
         until the job ends.
         """
         kept = self._kept.get(job, {}).get(stage, {})
-        released = [directory for directory, attempt in kept.items() if attempt <= last]
+        attempts = {attempt for attempt in kept.values() if attempt <= last}.difference(spared)
+        released = [directory for directory, attempt in kept.items() if attempt in attempts]
         for directory in released:
             del kept[directory]
         if released:

@@ -141,6 +141,10 @@ class StageSpec(Message, frozen=True, array_like=True):
         slots: If not 0, the stage's results do not depend on its tasks, and it may have smaller
             tasks than usual in order to use this many slots. Jobs of older wire versions ignore it.
         statement: Set if the stage runs a whole query as one statement.
+        overlaps: True if a `split` stage of a query is concurrent, and keeps the order of its
+            tasks; see `coordination/state/overlap.py`.
+        gathered_rows: If not 0, a task of such a stage reads consecutive outputs until it has about
+            this many rows; see `gather_batches` in `coordination/state/grouping.py`.
     """
 
     name: str
@@ -164,3 +168,5 @@ class StageSpec(Message, frozen=True, array_like=True):
     sides: tuple[Side, ...] = ()
     slots: int = 0
     statement: StatementSpec | None = None
+    overlaps: bool = False
+    gathered_rows: int = 0

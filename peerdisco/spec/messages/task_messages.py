@@ -59,6 +59,7 @@ class Assignment(Message, frozen=True, array_like=True):
         attempt: A number that is unique within the job, so that a repeated message is harmless.
         is_retry: True if an earlier attempt of the task has failed.
         is_extra: True if the attempt has started beyond its node's slots. The node sets this.
+        is_warm_up: True if the task has no input, and only loads the stage's models.
         label: The label that a grouped task works on, or else 0.
     Input, which is one of `inputs`, `bundled` (after a large stage) and `batch` (of items):
         missing: The unfinished tasks of the previous stage. Their outputs follow in `MoreInputs`.
@@ -142,6 +143,7 @@ class Assignment(Message, frozen=True, array_like=True):
     statement: StatementSpec | None = None
     threads: int = 1
     is_extra: bool = False
+    is_warm_up: bool = False
 
     @property
     def reads_job_inputs(self) -> bool:
@@ -291,6 +293,7 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
         made_by: If the outputs were restored instead of computed, the job that computed them.
         failed_items: One byte per item, 1 if it failed, compressed with zlib. Empty if none failed.
         operators: The operators of a query that has run as one statement.
+        used: A hash of the inferred types and side results that the task has used, or empty.
     """
 
     outputs: tuple[Output, ...]
@@ -314,6 +317,7 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
     timing: Timing | None = None
     findings: Findings = ()
     operators: Operators = ()
+    used: bytes = b""
 
 
 class StoredTask(Message, frozen=True, array_like=True):

@@ -84,6 +84,7 @@ from peerdisco.node.coordination.state.view import count_waiting
 from peerdisco.spec.calls.call_limits import CallCounts
 from peerdisco.spec.messages.task_messages import TaskError
 from peerdisco.spec.reports.warning_texts import SLOW_STEP_ADVICE
+from peerdisco.spec.wire_versions import Feature, supports
 
 
 class CoordinatorCore:
@@ -271,6 +272,9 @@ class CoordinatorCore:
         if self.is_submitted:
             return
         spec = replace(spec, options=self._context.config.job.fill_in(spec.options))
+        if not supports(wire, Feature.OVERLAPS):  # Voters of the job's release ignore these fields.
+            stages = (replace(stage, overlaps=False, gathered_rows=0) for stage in spec.stages)
+            spec = replace(spec, stages=tuple(stages))
         self._context.record(
             JobSubmitted(spec=spec, pack=pack, at=wall, wire=wire, logged_pack=logged_pack)
         )

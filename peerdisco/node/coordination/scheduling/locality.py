@@ -44,6 +44,8 @@ class Locality:
         elif task.node:  # The task's inputs were grouped by node.
             first_producer, _ = task.sources[0]
             return frozenset((state.task((stage - 1, first_producer)).holder,))
+        elif state.overlaps(stage):
+            return frozenset(state.task((stage - 1, number)).holder for number, _ in task.sources)
         elif not state.has_all_inputs(stage) or state.reads_bundles(stage):
             return frozenset()  # Most inputs are still to come, or they are on all nodes.
         else:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection, Mapping, Sequence, Sized
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from peerdisco.messages import GPU, Capacity, JobSpec, Resources
 from peerdisco.spec.resources import missing_labels, reserved, resources_of
@@ -30,11 +30,13 @@ class StageFit:
 
     Attributes:
         warning: The warning to show the user if no node fits.
+        capacities: The total resources of those nodes that have announced them.
     """
 
     need: Resources
     nodes: Collection[str]
     warning: str = ""
+    capacities: Capacities = field(default_factory=dict)
 
 
 class Placement:
@@ -119,7 +121,7 @@ def fit_stages(
                 f"these resources is paused, down or gone{closest}. Resume or start such a node, "
                 "or kill the job"
             )
-        fits.append(StageFit(need=need, nodes=dict.fromkeys(fitting), warning=warning))
+        fits.append(StageFit(need, dict.fromkeys(fitting), warning, capacities))
     return tuple(fits)
 
 

@@ -10,6 +10,8 @@ Nothing is planned in advance. The node receives the best task available, in thi
 4. A task of a concurrent stage, which will have to wait for the previous stage's outputs.
 
 Tasks that have never run take precedence over retries, with two exceptions (`retries.py`).
+A stage whose outputs an overlapping stage is waiting for also runs its retries first, and
+`pacing.py` may hold such stages back.
 
 If the job requests resources, a node receives tasks only from the stages that it fits. Only nodes
 that fit a stage are considered as alternatives for its tasks (`placement.py`).
@@ -33,6 +35,7 @@ from peerdisco.messages import Input, Resources
 from peerdisco.node.coordination.scheduling.config import SchedulerConfig
 from peerdisco.node.coordination.scheduling.decisions import Choice
 from peerdisco.node.coordination.scheduling.locality import Locality
+from peerdisco.node.coordination.scheduling.pacing import Pacing
 from peerdisco.node.coordination.scheduling.placement import Placement
 from peerdisco.node.coordination.scheduling.retries import RetryTimers
 from peerdisco.node.coordination.scheduling.reuse import Reusable
@@ -45,6 +48,7 @@ from peerdisco.node.coordination.state.dependencies import (
     is_task_ready,
     order_stages_by_urgency,
 )
+from peerdisco.node.coordination.state.disks import Room
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.spec.calls.call_limits import PAUSED_TASKS_FACTOR
 
@@ -101,6 +105,7 @@ class Scheduler:
         locate: Callable[[Input], Sequence[str]],
         placement: Placement | None = None,
         reusable: Reusable | None = None,
+        measure_room: Callable[[str], Room] = lambda _: Room.AMPLE,
     ) -> None:
         self._config = config
         self._reusable = reusable
@@ -108,6 +113,7 @@ class Scheduler:
         self._untried: dict[int, _UntriedIndex] = {}
         self.placement = placement or Placement()
         self.speculator = Speculator(config, self.placement, self._locality)
+        self._pacing = Pacing(self.placement, measure_room, config.scan_max)
         self.standbys = Standbys(self.placement)
         self.retries = RetryTimers(config, self.placement, self._locality)
 
@@ -141,8 +147,13 @@ class Scheduler:
         reusable = self._reusable
         if _is_at_max_cores(state) or (reusable and (reusable.is_awaited or reusable.is_queued)):
             return Choice()
+        limits = self._pacing.find_limits(state, node, eligible_nodes)
         urgent = self.retries.find_urgent(state, node, eligible_nodes, now)
-        if urgent is not None and self.placement.admits(urgent[0], node, need):
+        if (
+            urgent is not None
+            and urgent[0] not in limits
+            and self.placement.admits(urgent[0], node, need)
+        ):
             return Choice(urgent)
         search = _Search(state, node, eligible_nodes, now)
         for stage in order_stages_by_urgency(state):
@@ -156,7 +167,10 @@ class Scheduler:
                 speculative = self._choose_speculative(search, need)
                 if speculative.task is not None:
                     return speculative
-            number = self._choose_in_stage(search, stage)
+            if stage in limits:
+                number = self._choose_among(search, stage, limits[stage])
+            else:
+                number = self._choose_in_stage(search, stage)
             if number is not None:
                 return Choice((stage, number))
         if not search.has_ready_task and not state.ended:
@@ -176,6 +190,10 @@ class Scheduler:
         state = search.state
         idle = state.idle[stage]
         candidates: Iterable[int] = idle
+        if idle.retries and state.overlaps(stage + 1):  # The next stage takes the outputs in order.
+            retries = tuple(islice(idle.retries, self._config.scan_max))
+            if (number := self._choose_among(search, stage, retries)) is not None:
+                return number
         if idle and (state.has_all_inputs(stage) or can_start_early(state, stage)):
             search.has_ready_task = True
             number = self._choose_untried(search, stage)
@@ -203,6 +221,7 @@ class Scheduler:
             search.has_ready_task = True
             wait = self.retries.get_wait(state, key, now)
             if wait.until > now:
+                search.due_times.append(wait.until)
                 has_uncovered_task = self.retries.set_aside(state.idle[stage], key, wait.until)
                 if has_uncovered_task:
                     search.due_times.append(now)

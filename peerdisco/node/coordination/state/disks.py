@@ -4,16 +4,23 @@ The outputs of stages before the last complete stage are only needed if later ou
 can be *released*: they are marked as lost, so that they are recomputed on demand, and their nodes
 delete them once that is committed.
 
+Overlapping stages do not wait until they are complete. While a disk is short, the outputs that the
+next stage has read are released, and `scheduling/pacing.py` holds back the tasks that write more.
+
 A stage that a reader outside the job has asked for is never released. Otherwise, its outputs might
 be deleted again each time before they are read. The coordinator uses this module, which is pure.
 """
 
 from __future__ import annotations
 
+import enum
+import math
+from collections import Counter
 from collections.abc import Collection
 
 from peerdisco.node.coordination.state.forecasts import SizeConfig, estimate_remaining_bytes
-from peerdisco.node.coordination.state.log_events import OutputsReleased
+from peerdisco.node.coordination.state.log_events import ConsumedReleased, OutputsReleased
+from peerdisco.node.coordination.state.overlap import is_costly
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.spec.disk_space import says_no_space
 from peerdisco.spec.messages.task_messages import Failed, Finished, Outcome
@@ -22,6 +29,21 @@ RELEASED_TASKS_MAX = 2000
 """The maximum number of tasks whose outputs are released in one turn."""
 DELETING_S = 10.0
 """The time that nodes are given to delete released outputs and measure their free space again."""
+ROOM_FACTOR = 2
+"""A disk is short unless it has this many times as much room as overlapping stages use there.
+
+Other jobs need room too, and the node's report may be some seconds old.
+"""
+RELEASE_DIVISOR = 8
+"""A release must examine every task, so it waits until it frees this part of the stored outputs."""
+
+
+class Room(enum.Enum):
+    """How much space a node has for the outputs of overlapping stages."""
+
+    AMPLE = "any task may start"
+    SHORT = "tasks that read outputs go first"
+    PROMISED = "the tasks that are running there need the rest"
 
 
 class DiskSpace:
@@ -40,6 +62,10 @@ class DiskSpace:
         self._released_at = float("-inf")
         self._was_full = False
         """True if an attempt has failed for lack of space since the last success."""
+        self._stored: Counter[str] | None = None
+        """For each node, the size of the outputs that could be released once they are read."""
+        self._consumed = Counter[int]()
+        """For each stage, how many bytes of those outputs were read since its last release."""
 
     @property
     def has_large_stage(self) -> bool:
@@ -56,12 +82,53 @@ class DiskSpace:
         if usable_bytes >= 0:
             self._usable_bytes[node] = usable_bytes
 
-    def on_attempt_ended(self, stage: int, outcome: Outcome) -> None:
+    def on_attempt_ended(self, stage: int, outcome: Outcome, node: str = "") -> None:
         if isinstance(outcome, Finished):
             self._releases.pop(stage, None)
             self._was_full = False
+            if self._stored is not None and self._is_transient(stage):
+                self._stored[node] += sum(output.size for output in outcome.outputs)
+            if stage and self._is_transient(stage - 1):
+                self._consumed[stage - 1] += outcome.bytes_in
         elif isinstance(outcome, Failed):
             self._was_full |= says_no_space(outcome.error.message)
+
+    def measure_room(self, node: str) -> Room:
+        """Compare a node's free space with what the job's overlapping stages write there."""
+        draft = self._draft
+        stages = (draft.attempts[number].stage for number in draft.attempts_on.get(node, ()))
+        writing = map(draft.totals, filter(self._is_transient, stages))
+        expected = sum(totals.bytes_out // max(1, totals.tasks) for totals in writing)
+        room = self._usable_bytes.get(node, math.inf) / ROOM_FACTOR
+        if expected > room > 0:
+            return Room.PROMISED
+        is_short = self._was_full or expected + self._measure_stored()[node] > room
+        return Room.SHORT if is_short else Room.AMPLE
+
+    def plan_consumed_releases(self, nodes: Collection[str], wall: float) -> list[ConsumedReleased]:
+        """Return the events that delete the outputs that overlapping stages have read."""
+        if not self._consumed or self._draft.has_final_totals:
+            return []
+        is_worthwhile = self._consumed.total() * RELEASE_DIVISOR >= self._measure_stored().total()
+        if not is_worthwhile or all(self.measure_room(node) is Room.AMPLE for node in nodes):
+            return []
+        events = [ConsumedReleased(stage, wall) for stage in self._consumed]
+        self._consumed.clear()
+        self._stored = None
+        return events
+
+    def _measure_stored(self) -> Counter[str]:
+        if self._stored is None:
+            self._stored = Counter()
+            for number in filter(self._is_transient, range(len(self._draft.stages))):
+                for task in self._draft.stages[number].tasks:
+                    self._stored[task.holder] += task.bytes_out * task.available
+        return self._stored
+
+    def _is_transient(self, stage: int) -> bool:
+        """Return True if a stage's outputs may be released as soon as they have been read."""
+        is_kept = stage in self._protected_stages or is_costly(self._draft, stage)
+        return self._draft.overlaps(stage + 1) and not is_kept
 
     def protect_stage(self, stage: int) -> None:
         """Protect a stage's outputs from being deleted to free disk space.
@@ -118,6 +185,8 @@ class DiskSpace:
         They must be large enough to be worth deleting, and not protected for a reader outside the
         job.
         """
+        if self._draft.has_overlaps and is_costly(self._draft, stage) and not self._was_full:
+            return False
         size = self._draft.totals(stage).bytes_out
         release = self._releases.get(stage)
         if release is not None and release.stop >= len(self._draft.stages[stage].tasks):

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 from peerdisco.node.coordination.state.history import FORECAST, select_forecasts
+from peerdisco.node.coordination.state.overlap import is_costly
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.spec.messages.stage_messages import Grouping
 from peerdisco.spec.messages.task_messages import Finished
@@ -107,6 +108,8 @@ class Forecasts:
 
     def _check_stage_fits(self, stage: int, usable_bytes: int, replicas: int) -> Iterator[str]:
         draft = self._draft
+        if draft.overlaps(stage + 1) and not is_costly(draft, stage):  # They are released.
+            return
         needed = estimate_remaining_bytes(draft, stage, replicas)
         # Normally, wait for several tasks, because one may be untypical. Warn earlier if the disks
         # would be full by then.

@@ -239,6 +239,13 @@ class OutputsReleased(Message, frozen=True, array_like=True, tag="released"):
     at: float
 
 
+class ConsumedReleased(Message, frozen=True, array_like=True, tag="consumed"):
+    """Log event: the outputs of a stage that the overlapping next stage has read are discarded."""
+
+    stage: int
+    at: float
+
+
 class ForecastMade(Message, frozen=True, array_like=True, tag="forecast"):
     """Log event: the user is warned that the job is likely to be too large (`forecasts.py`)."""
 
@@ -362,6 +369,7 @@ LogEvent = (
     | LinesPrinted
     | OutputsLost
     | OutputsReleased
+    | ConsumedReleased
     | ForecastMade
     | CallsCounted
     | OutputsSummed

@@ -353,6 +353,7 @@ class HeartbeatResponse(Message, frozen=True, array_like=True):
         has_ended: True if no more tasks will run, but the node must keep the job's outputs.
         blocked_run: The run (whole-program job) that submitted this job. It is set only if runs
             have kept the job from starting on any node for a minute.
+        kept: The attempts whose outputs the node must keep, although `released` covers them.
     """
 
     assignments: tuple[Assignment, ...] = ()
@@ -365,3 +366,4 @@ class HeartbeatResponse(Message, frozen=True, array_like=True):
     requirements: Requirements | None = None
     has_ended: bool = False
     blocked_run: str = ""
+    kept: tuple[int, ...] = ()

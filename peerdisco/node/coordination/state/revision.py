@@ -89,8 +89,8 @@ def plan_revision(
     unmatched = {_make_key(grouping, task): number for number, task in enumerate(stage.tasks)}
     if previous.is_bundled:
         groups = group_bundles(spec, previous, auto=auto, wire=wire)
-    elif spec.gathered_bytes:
-        groups = gather_outputs(previous, spec.gathered_bytes)
+    elif spec.gathered_bytes or spec.gathered_rows:
+        groups, _ = gather_outputs(spec, previous, previous.numbers)
     else:
         groups = _regroup(grouping, previous, stage)
     revision = Revision()

@@ -79,6 +79,7 @@ class JobState:
         coordinators: The most recent coordinators, as (wall time of the election, node).
         lacks: A warning for each stage whose tasks no node can currently accept.
         recipe_changes: What differs from the last job of this name, or None before `CacheOpened`.
+        has_overlaps: True if some stage has `overlaps`, even if reuse makes it wait.
         idle: For each stage, the tasks that are neither done nor running.
         attempts_on: For each node, the numbers of the attempts that run there.
         segments_on: The nodes that may hold segments (intermediate outputs) of the job.
@@ -118,6 +119,7 @@ class JobState:
         self.recipe_changes: tuple[str, ...] | None = None
         # Features that only some jobs use.
         self.items: Items | None = None
+        self.has_overlaps = False
         self.sampling = Sampling()
         self.commit = Commit()
         self.temporary = TemporaryResults()
@@ -136,6 +138,7 @@ class JobState:
         """Set the job's specification, and initialize the optional features that it uses."""
         self.spec = spec
         self.wire = wire
+        self.has_overlaps = any(stage.overlaps for stage in spec.stages)
         self.sampling = Sampling(spec.by_ranges)
         self.sampling.start_over(self.reuse)
         self.commit = Commit.from_spec(spec)
@@ -277,7 +280,13 @@ class JobState:
         only be computed once all of its inputs exist.
         """
         assert self.spec is not None
-        return stage > 0 and self.spec.stages[stage].concurrent and self.reuse is None
+        spec = self.spec.stages[stage]
+        return stage > 0 and (spec.concurrent or spec.overlaps) and self.reuse is None
+
+    def overlaps(self, stage: int) -> bool:
+        """Return True if a stage exists, is concurrent, and follows the rules of `overlap.py`."""
+        specs = self.stage_specs
+        return stage < len(specs) and specs[stage].overlaps and self.is_concurrent(stage)
 
     def has_task(self, stage: int, task: int) -> bool:
         return 0 <= stage < len(self.stages) and 0 <= task < len(self.stages[stage].tasks)

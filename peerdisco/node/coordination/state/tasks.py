@@ -156,6 +156,11 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
             partitions.
         is_skipped: True if the task failed permanently, and the job continues without its input.
         lost_with: While a finished task waits to run again, the `Loss.node` that counts the rerun.
+
+    Attributes that only a job with overlapping stages records (`overlap.py`):
+        attempt, used: The winning attempt's number, and its `Finished.used`.
+        origin: The task, in the first of the overlapping stages, from which the first rows come.
+        output_share: The estimated fraction of the stage's rows that each output contains.
     """
 
     label: int
@@ -197,6 +202,10 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
     is_skipped: bool = False
     scanned_count: int = 1
     lost_with: str | None = None
+    attempt: int = 0
+    origin: int = 0
+    output_share: float = 0.0
+    used: bytes = b""
 
     @property
     def is_scan(self) -> bool:
@@ -293,6 +302,15 @@ class StageState(msgspec.Struct, array_like=True):
         inflation: The factor by which the sizes in `sums` are multiplied when the next stage's
             tasks are planned, because the outputs are far larger in memory.
         operators: The operators that the task of a statement has reported.
+        kept: The attempts whose outputs must not be deleted, although `released` covers them.
+        type_keys: The latest distinct keys under which the tasks have stored inferred types.
+
+    Attributes of a stage that overlaps with the stage before it (`overlap.py`):
+        producers_taken: How many of the previous stage's tasks have readers here.
+        early_until: The last attempt that was assigned before the inferred types last changed.
+        has_early_tasks: True if tasks may have begun before that change, and are not confirmed yet.
+        failed_early: The last attempt that has failed for good, before the types were final.
+        is_retyped: True if finished tasks had to run again because of their types.
     """
 
     tasks: list[JobTask]
@@ -316,6 +334,13 @@ class StageState(msgspec.Struct, array_like=True):
     skipped: int = 0
     inflation: int = 1
     operators: Operators = ()
+    kept: tuple[int, ...] = ()
+    type_keys: tuple[str, ...] = ()
+    producers_taken: int = 0
+    early_until: int = 0
+    has_early_tasks: bool = False
+    failed_early: int = 0
+    is_retyped: bool = False
 
     def read_counter(self, totals: Totals, name: str) -> int:
         """Return the sum of one of the stage's counters in `totals`."""

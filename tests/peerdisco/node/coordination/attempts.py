@@ -77,9 +77,9 @@ class Attempts:
     def end_stages(self, job, stages, *, has_ended):
         pass
 
-    def release(self, job, stage, last):
+    def release(self, job, stage, last, spared=()):
         for one in self.ran:
-            if (one.job, one.stage) == (job, stage) and one.attempt <= last:
+            if (one.job, one.stage) == (job, stage) and last >= one.attempt not in spared:
                 for label in range(2):
                     self.segments.pop((job, f"{job}/{one.attempt}/{label}"), None)
 

@@ -18,6 +18,7 @@ from peerdisco.node.coordination.state.log_events import (
     AttemptLost,
     CacheOpened,
     CallsCounted,
+    ConsumedReleased,
     CoordinatorElected,
     ForecastMade,
     InputsListed,
@@ -83,6 +84,8 @@ def apply(state: JobState, event: LogEvent) -> None:
             losses.on_outputs_lost(state, event)
         case OutputsReleased():
             losses.on_released(state, event)
+        case ConsumedReleased():
+            losses.on_consumed_released(state, event)
         case ForecastMade():
             state.history.add_forecast(event.at, event.text)
         case CallsCounted():

@@ -18,6 +18,7 @@ from peerdisco.node.coordination.state.log_events import (
     LogEvent,
     ResultsWithheld,
 )
+from peerdisco.node.coordination.state.overlap import is_provisional
 from peerdisco.node.coordination.state.results import list_results
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.status_messages import AttemptState
@@ -120,6 +121,7 @@ def check_bad_records(state: JobState) -> None:
     total = sum(
         _get_bad_records(stage, state.totals(number).counts)
         for number, stage in enumerate(state.stages)
+        if not is_provisional(state, number)
     )
     problem = over_count(limit, total)
     if total and limit < 1:

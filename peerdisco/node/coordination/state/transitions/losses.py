@@ -7,7 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from peerdisco.node.coordination.state.log_events import OutputsLost, OutputsReleased
+from peerdisco.node.coordination.state.log_events import (
+    ConsumedReleased,
+    OutputsLost,
+    OutputsReleased,
+)
 from peerdisco.node.coordination.state.results import can_recompute_for_readers
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import READING_ALL, JobTask, TaskKey, has_segments
@@ -41,8 +45,26 @@ def on_released(state: JobState, event: OutputsReleased) -> None:
             change_task(state, event.stage, number, available=False)
     if event.stop >= len(stage.tasks):
         stage.released = event.attempts
+        stage.kept = ()
         message = "Disk space is short: the outputs of %s are deleted, and recomputed if needed"
         state.history.add_incident(event.at, "", message, state.stage_name(event.stage))
+
+
+def on_consumed_released(state: JobState, event: ConsumedReleased) -> None:
+    """Give up the outputs of a stage that the next stage has already read."""
+    if not 0 <= event.stage < len(state.stages):
+        return
+    stage = state.stages[event.stage]
+    needed = set(list_needed(state, event.stage))
+    for number, task in enumerate(stage.tasks):
+        if task.available and number not in needed and has_segments(task):
+            change_task(state, event.stage, number, available=False)
+    unfinished = (state.attempts | state.lost_attempts).items()
+    stage.released = state.attempts_given
+    stage.kept = (
+        *(task.attempt for task in stage.tasks if task.available and task.outputs),
+        *sorted(number for number, attempt in unfinished if attempt.stage == event.stage),
+    )
 
 
 def lose_outputs_on_node(state: JobState, node: str, at: float) -> None:
@@ -120,7 +142,10 @@ def list_needed(state: JobState, stage: int) -> Sequence[int]:
     readers = list(filter(_is_unfinished_reader, following.tasks))
     grouping = state.grouping(stage + 1)
     if grouping not in READING_ALL:
-        return list(dict.fromkeys(number for task in readers for number, _ in task.sources))
+        needed = dict.fromkeys(number for task in readers for number, _ in task.sources)
+        if following.is_growing and state.overlaps(stage + 1):  # These have no readers yet.
+            needed.update(dict.fromkeys(state.stages[stage].numbers[following.producers_taken :]))
+        return list(needed)
     labels = dict.fromkeys(task.label for task in readers)
     needs_all_labels = bool(readers) and grouping is Grouping.GROUP_ALL
     return [

@@ -11,6 +11,10 @@ from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.status_messages import AttemptState, TaskAttempt
 from peerdisco.node.coordination.state.tasks import PAST_MAX, Attempt, JobTask
 from peerdisco.spec.reports.timing import Timing
+from peerdisco.spec.shuffle.contributions import INFERRED_TYPES
+
+TYPE_KEYS_MAX = 256
+"""How many distinct types a stage remembers. Types that it has forgotten count as new."""
 
 
 def change_task(state: JobState, stage: int, number: int, **changes: object) -> JobTask:
@@ -30,10 +34,28 @@ def change_task(state: JobState, stage: int, number: int, **changes: object) -> 
         if old.side_results:
             cached.writers = None
         cached.add_writer(stage, number, new)
+        if state.has_overlaps:
+            _on_side_results_changed(state, stage, old, new)
     state.blocks.invalidate(stage, number)
     if "digest" in changes and (cached.common_inputs or cached.contributions):
         cached.invalidate_inputs_after(stage)
     return new
+
+
+def _on_side_results_changed(state: JobState, number: int, old: JobTask, new: JobTask) -> None:
+    """Make the attempts of later stages early, unless a task has only repeated known types."""
+    stage = state.stages[number]
+    keys = new.side_results.keys if new.side_results else ()
+    if old.side_results and old.side_results.keys:
+        stage.type_keys = ()  # No other task may have stored the same types.
+    elif all(key in stage.type_keys for key in keys):
+        return
+    type_keys = (key for key in keys if key.startswith(INFERRED_TYPES))
+    stage.type_keys = (*stage.type_keys, *type_keys)[-TYPE_KEYS_MAX:]
+    for later in filter(state.overlaps, range(number + 1, len(state.stages))):
+        reader = state.stages[later]
+        reader.early_until = state.attempts_given
+        reader.has_early_tasks = any(task.sources for task in reader.tasks)
 
 
 def retire_attempt(

@@ -56,14 +56,17 @@ def outdate_readers(
     have_side_results_changed = side_results != earlier.side_results
     if not earlier.digest or not (have_outputs_changed or have_side_results_changed):
         return
+    versions = filter(None, (side_results, earlier.side_results))
+    has_contributed = any(version.contributed for version in versions)
     later_stages = state.stages[key[0] + 1 :]
     if later_stages and have_outputs_changed:
         change_task(state, *key, is_changed=True)
-    for stage in later_stages:
+    for number, stage in enumerate(later_stages, key[0] + 1):
         stage.is_outdated = True
-        stage.runs_again |= have_side_results_changed
-    versions = filter(None, (side_results, earlier.side_results))
-    if have_side_results_changed and any(version.contributed for version in versions):
+        # The tasks of an overlapping stage report what they have used, unless it is a contribution.
+        is_checked = state.overlaps(number) and not has_contributed
+        stage.runs_again |= have_side_results_changed and not is_checked
+    if have_side_results_changed and has_contributed:
         # The assignments of later stages describe contributions that no longer exist.
         _stop_later_attempts(state, key[0], at)
 
@@ -88,7 +91,7 @@ def revise_stage(state: JobState, number: int, at: float) -> None:
         _stop_later_attempts(state, number, at)
     for task, input_group in revision.outdated.items():
         _charge_to_latest_loss(state, (number, task))
-        _undo_task(state, (number, task), at)
+        undo_task(state, (number, task), at)
         change_task(
             state,
             number,
@@ -106,7 +109,7 @@ def revise_stage(state: JobState, number: int, at: float) -> None:
     changed = [index for index, producer in enumerate(previous.tasks) if producer.is_changed]
     for task in changed:
         change_task(state, number - 1, task, is_changed=False)
-    if started:
+    if started and not any(earlier.is_retyped for earlier in state.stages[:number]):
         state.history.warn(at, (_explain_rerun(state, number, changed, started),), "")
 
 
@@ -132,7 +135,7 @@ def _charge_to_latest_loss(state: JobState, key: TaskKey) -> None:
         change_task(state, *key, lost_with=node)
 
 
-def _undo_task(state: JobState, key: TaskKey, at: float) -> None:
+def undo_task(state: JobState, key: TaskKey, at: float) -> None:
     """Discard a task's work, so that the task runs again.
 
     The hash of its outputs is kept, to detect whether the next run produces different outputs.
@@ -154,7 +157,7 @@ def _undo_task(state: JobState, key: TaskKey, at: float) -> None:
 def _make_void(state: JobState, key: TaskKey, at: float) -> None:
     """Mark a task as done without outputs, because its input group no longer exists."""
     stage, number = key
-    _undo_task(state, key, at)
+    undo_task(state, key, at)
     outdate_readers(state, key, NO_OUTPUTS, None, at)
     task = change_task(state, stage, number, **VOID)
     on_new_outputs(state, stage, task)

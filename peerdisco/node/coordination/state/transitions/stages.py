@@ -29,6 +29,11 @@ from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import IdleTasks, JobTask, StageState, make_input_task
 from peerdisco.node.coordination.state.transitions.losses import reopen_lost
 from peerdisco.node.coordination.state.transitions.mutations import change_task, discard_stages
+from peerdisco.node.coordination.state.transitions.overlapping import (
+    add_ready_tasks,
+    append_tasks,
+    confirm_types,
+)
 from peerdisco.node.coordination.state.transitions.revising import revise_stage
 from peerdisco.spec.inputs.findings import BYTES_MAX, TOO_LARGE, merge_findings, size_of
 from peerdisco.spec.inputs.stage_inputs import read_later
@@ -47,6 +52,8 @@ def on_opened(state: JobState, event: StageOpened) -> None:
     if event.stage == 0 and can_grow_first_stage(state):
         _append_stage(state, StageState(tasks=[], opened_at=event.at))
         grow_first_stage(state, event.at)
+    elif state.overlaps(event.stage):
+        _open_overlapping_stage(state, event.stage, event.at)
     elif state.is_concurrent(event.stage):
         _open_concurrent_stage(state, event.stage, event.at)
     else:
@@ -65,6 +72,21 @@ def _open_concurrent_stage(state: JobState, number: int, at: float) -> None:
     for producer, task in enumerate(previous.tasks):
         if task.done:
             pass_on_outputs(state, number - 1, producer)
+    _announce_tasks(state, number, at)
+
+
+def _open_overlapping_stage(state: JobState, number: int, at: float) -> None:
+    """Start a query's stage early. A GPU step begins with a task that only loads its model."""
+    if state.stages[-1].complete:
+        _open_whole_stage(state, number, at)
+        state.stages[number].early_until = state.attempts_given
+        return
+    stage = StageState(tasks=[], opened_at=at, opened_version=state.version, is_growing=True)
+    stage.early_until = stage.released = state.attempts_given  # The stage may have been discarded.
+    _append_stage(state, stage)
+    if state.stage_specs[number].gpus and not state.stage_specs[number].gathered_bytes:
+        append_tasks(state, number, [InputGroup(label=0, node="", sources=())])
+    add_ready_tasks(state, number)
     _announce_tasks(state, number, at)
 
 
@@ -91,8 +113,8 @@ def _group_inputs_of_stage(state: JobState, number: int) -> list[InputGroup]:
     previous = state.stages[-1]
     if previous.is_bundled:
         return group_bundles(spec, previous, auto=state.has_auto_partitions, wire=state.wire)
-    if spec.gathered_bytes:
-        return gather_outputs(previous, spec.gathered_bytes)
+    if spec.gathered_bytes or spec.gathered_rows:
+        return gather_outputs(spec, previous, previous.numbers)[0]
     parts = []
     for producer in previous.numbers:
         parts += _list_parts(producer, previous.tasks[producer])
@@ -140,7 +162,12 @@ def pass_on_outputs(state: JobState, stage: int, number: int) -> None:
     """
     following = stage + 1
     task = state.task((stage, number))
-    if following == len(state.stages) or not state.is_concurrent(following) or task.passed_on:
+    if following == len(state.stages) or not state.is_concurrent(following):
+        return
+    if state.overlaps(following):
+        add_ready_tasks(state, following)
+        return
+    if task.passed_on:
         return
     change_task(state, stage, number, passed_on=True)
     readers = state.stages[following].tasks
@@ -203,9 +230,12 @@ def on_stage_complete(state: JobState, stage: int, at: float) -> None:
         if following.is_outdated:
             revise_stage(state, number + 1, at)
             is_revised = True
+        elif state.overlaps(number + 1):
+            add_ready_tasks(state, number + 1)
         following.is_growing = False
         following.is_outdated = False
         following.runs_again = False
+        confirm_types(state, number + 1, at)
         if was_complete or not following.complete:
             break
     if is_revised:  # The tasks that run again may need outputs that have been lost.

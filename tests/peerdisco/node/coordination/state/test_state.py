@@ -327,6 +327,7 @@ def test_every_state_field_is_in_the_snapshot_or_derived():
     """A field that is forgotten there would be reset on a voter that restarts, and on no other."""
     derived = {
         *("idle", "attempts_on", "segments_on", "with_side_results", "blocks", "cached", "commit"),
+        "has_overlaps",
         *("history.is_muted", "sampling.is_wanted", "temporary.is_wanted", "temporary.left_behind"),
     }
     places = set()
