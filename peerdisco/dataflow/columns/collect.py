@@ -19,6 +19,7 @@ from peerdisco.dataflow.columns.columns import Columns, uncopied
 from peerdisco.dataflow.columns.hashing import group_rows, partitions_of
 from peerdisco.dataflow.columns.pieces import PieceCutter, spread_null_keys
 from peerdisco.dataflow.columns.ranges import key_table, table_labels
+from peerdisco.dataflow.columns.selecting import take_rows
 from peerdisco.dataflow.columns.stored import encode_table
 from peerdisco.dataflow.errors import BadRecord, shown
 from peerdisco.dataflow.record_stream import TABLES_MAGIC, Framed
@@ -204,7 +205,7 @@ class TableCollector:
         if self._target.side and self._target.side.spreads_nulls:
             spread_null_keys(labels, table, keys, count)
         order, ends = group_rows(labels, count)
-        table = table.take(order)
+        table = take_rows(table, order)
         for label, (start, end) in enumerate(pairwise([0, *ends])):
             if start < end:
                 yield label, table.slice(start, end - start)
@@ -224,7 +225,7 @@ def _compact(table: pa.Table, size: int) -> pa.Table:
     """Copy rows into their own buffers, since a small slice may keep a large table alive."""
     if table.get_total_buffer_size() <= TABLE_BYTES + 2 * size:
         return table
-    return table.take(np.arange(table.num_rows))
+    return take_rows(table, np.arange(table.num_rows))
 
 
 def _with_table(columns: Columns, table: pa.Table) -> Columns:

@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
+from peerdisco.dataflow.columns.selecting import filter_rows
 from peerdisco.spec.shuffle.sides import PARTITION_LABELS, PIECES, Divisible, Side
 
 PIECE_ROWS = 1 << 16
@@ -52,9 +53,9 @@ class PieceCutter:
                 yield label, part
             else:
                 is_first = _mark_first_rows(part, keys)
-                yield label, part.filter(is_first)
+                yield label, filter_rows(part, is_first)
                 if side.divisible is Divisible.REPEATS:
-                    yield from self._fill(label, part.filter(~is_first), row_bytes)
+                    yield from self._fill(label, filter_rows(part, ~is_first), row_bytes)
 
     def _fill(self, label: int, rows: pa.Table, row_bytes: int) -> Iterator[tuple[int, pa.Table]]:
         start = 0

@@ -38,6 +38,7 @@ from peerdisco.dataflow.columns.nesting import (
     inner_types,
     with_inner_types,
 )
+from peerdisco.dataflow.columns.selecting import take_rows
 from peerdisco.dataflow.columns.widening import NoCommonType, common_type
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.record_stream import Batch
@@ -287,7 +288,7 @@ def _common_metadata(fields: Iterable[Any]) -> dict[bytes, bytes] | None:
 
 def sorted_by(table: pa.Table, keys: Sequence[str]) -> pa.Table:
     """Return a table sorted by its key columns. Ordered categories sort by their position."""
-    return table.take(sort_order(table, keys))
+    return take_rows(table, sort_order(table, keys))
 
 
 def sort_order(table: pa.Table, keys: Sequence[str]) -> Any:

@@ -84,6 +84,7 @@ class TextWriter:
             for values in self._convert(table):
                 self._add(values, table.column_names)
             return
+        from peerdisco.dataflow.columns.selecting import filter_rows
         from peerdisco.dataflow.writing.arrow_lines import fill_lines, format_lines
 
         is_known = self.exact is not None and self.exact.is_known
@@ -91,7 +92,9 @@ class TextWriter:
             lines = format_lines(rows, self._form, quotes_lookalikes=is_known)
             others: list[bytes] = []
             if lines.null_count:
-                odd_rows = rows if lines.null_count == len(rows) else rows.filter(lines.is_null())
+                odd_rows = (
+                    rows if lines.null_count == len(rows) else filter_rows(rows, lines.is_null())
+                )
                 for values in self._convert(odd_rows):
                     others += map(self._encode, self._format(values, table.column_names))
             self._write(fill_lines(lines, others), len(rows), table.column_names)

@@ -14,6 +14,7 @@ from typing import Any
 
 import pyarrow as pa
 
+from peerdisco.dataflow.columns.selecting import filter_rows
 from peerdisco.dataflow.snapshot_records import deep_copy
 from peerdisco.dataset.plan.python_steps import Reject, RowFunction, check_flat_map_result
 from peerdisco.dataset.sql.engine import BATCH_ROWS
@@ -98,7 +99,7 @@ class LimitedCalls:
         )
         for first in verdicts:
             count = min(len(pending[0]), 1 if self._wanted else BATCH_ROWS)
-            yield pending[0][:count].filter(list(chain([first], islice(verdicts, count - 1))))
+            yield filter_rows(pending[0][:count], list(chain([first], islice(verdicts, count - 1))))
             pending[0] = pending[0][count:]
             if not len(pending[0]):
                 pending.popleft()

@@ -12,6 +12,7 @@ import pyarrow as pa
 from pyarrow import compute, parquet, types
 
 from peerdisco.dataflow.columns.folders import decode_note, folder_of, note_of
+from peerdisco.dataflow.columns.selecting import take_rows
 from peerdisco.dataflow.columns.tables import for_parquet
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataset.tables.evolution import Evolution, fit_rows
@@ -104,7 +105,7 @@ class Layout:
             folder = "".join(f"{_folder(*pair)}/" for pair in zip(keys, values, strict=True))
             # Copy the rows, because a slice would keep the whole table in memory.
             is_whole = end - start == len(table)
-            yield folder, note, others if is_whole else others.take(pa.arange(start, end))
+            yield folder, note, others if is_whole else take_rows(others, pa.arange(start, end))
 
 
 def _count_partitions(table: pa.Table, keys: Sequence[str]) -> int:

@@ -12,6 +12,7 @@ import pyarrow as pa
 
 from peerdisco.dataflow.columns.hashing import partitions_of
 from peerdisco.dataflow.columns.nesting import is_extension
+from peerdisco.dataflow.columns.selecting import filter_rows
 from peerdisco.dataflow.keys import default_partition
 from peerdisco.dataset.plan.sql_steps import EVERY, KEY, Keys
 from peerdisco.dataset.sql.engine import Engine, Query, Stream, quoted
@@ -53,7 +54,7 @@ def drop_null_keys(table: pa.Table, keys: list[str]) -> pa.Table:
     """Drop the rows that have a null key, since they cannot match in a join."""
     for name in keys:
         if table[name].null_count:
-            table = table.filter(table[name].is_valid())
+            table = filter_rows(table, table[name].is_valid())
     return table
 
 

@@ -17,6 +17,7 @@ from pyarrow import compute
 
 from peerdisco.dataflow.columns.hashing import group_rows
 from peerdisco.dataflow.columns.ranges import table_labels
+from peerdisco.dataflow.columns.selecting import take_rows
 from peerdisco.dataset.execution.spool import deserialize_table, serialize_table
 from peerdisco.dataset.plan.exchanges import Ranges
 from peerdisco.dataset.plan.sorting import ColumnRanges
@@ -88,7 +89,7 @@ class Ranger:
                 picks, stride = _halve(picks, random), 2 * stride
             starts = range(-rows % stride, len(table), stride)
             if places := [(start + random.randrange(stride)) % len(table) for start in starts]:
-                picked = columns.take(places)
+                picked = take_rows(columns, places)
                 keys = compute.binary_slice(self._compute_keys(picked), 0, KEY_BYTES)
                 picks += zip(keys.to_pylist(), self._estimate_keys(picked).tolist(), strict=True)
             while sum(len(key) for key, _ in picks) > SAMPLE_BYTES:
@@ -126,7 +127,7 @@ class Ranger:
             order, ends = group_rows(self._assign(table, bounds), len(bounds) + 1)
             self._split_rows += len(table)
             self._split_bytes += table.nbytes
-            ordered = table.take(order)
+            ordered = take_rows(table, order)
             for label, (start, end) in enumerate(pairwise([0, *ends])):
                 if start < end:
                     yield label, ordered[start:end]
@@ -142,7 +143,9 @@ class Ranger:
         # Keys are costly, and only a row whose estimate equals that of a boundary needs its key.
         (unsure,) = np.nonzero(rough_bounds[labels] == estimates)
         if len(unsure):
-            keys = self._compute_keys(columns.take(unsure) if len(unsure) < len(table) else columns)
+            keys = self._compute_keys(
+                take_rows(columns, unsure) if len(unsure) < len(table) else columns
+            )
             keys = _append_positions(keys, self._locate(table, unsure))
             labels[unsure] = _find_ranges(bounds.select([KEY]), pa.table({KEY: keys}))
         return labels

@@ -14,6 +14,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
+from peerdisco.dataflow.columns.selecting import filter_rows
 from peerdisco.dataset.plan.python_steps import DRAW_BITS, Draw, Read
 from peerdisco.dataset.sources.decoding import first_item
 from peerdisco.dataset.tables.rows import Chunk
@@ -59,7 +60,7 @@ def sample_source(step: Read, decoded: Iterable[Any], numbering: Numbering) -> I
         if isinstance(table, Chunk):
             yield Chunk(table.columns, len(table), table.bare, kept)
         else:
-            yield table.filter(pa.array(kept))
+            yield filter_rows(table, pa.array(kept))
 
 
 def _sample_rows(

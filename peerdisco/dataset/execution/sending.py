@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from peerdisco.dataflow.columns.columns import uncopied
 from peerdisco.dataflow.columns.frames import NULLABLE
+from peerdisco.dataflow.columns.selecting import take_rows
 from peerdisco.dataflow.columns.tables import as_table
 from peerdisco.dataset.execution.dividing import cut_tables
 from peerdisco.dataset.execution.folders import Layout
@@ -195,7 +196,7 @@ def _deal_out(tables: Tables, count: int) -> Iterator[tuple[int, pa.Table]]:
         if not len(table):
             yield 0, table
         for first in range(min(count, len(table))):
-            yield (turn + first) % count, table.take(np.arange(first, len(table), count))
+            yield (turn + first) % count, take_rows(table, np.arange(first, len(table), count))
         turn += len(table)
 
 

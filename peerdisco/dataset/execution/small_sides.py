@@ -21,6 +21,7 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
+from peerdisco.dataflow.columns.selecting import filter_rows
 from peerdisco.dataset.execution.keys import hash_keys
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.spool import deserialize_table, serialize_table
@@ -165,7 +166,7 @@ class KeyFilter:
         tables = iter(tables)
         for table in tables:
             offsets, bits = self._bit_positions(hash_keys(table, self._keys))
-            filtered = table.filter(self._bytes.take(offsets) & bits != 0)
+            filtered = filter_rows(table, self._bytes.take(offsets) & bits != 0)
             yield filtered
             seen += len(table)
             kept += len(filtered)

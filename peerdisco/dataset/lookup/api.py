@@ -22,6 +22,7 @@ from peerdisco.client.tagging.walking import expand
 from peerdisco.client.tracebacks import with_short_traceback, with_short_tracebacks
 from peerdisco.client.warnings import did_you_mean, warn
 from peerdisco.dataflow.columns.parquet_file import in_microseconds
+from peerdisco.dataflow.columns.selecting import filter_rows
 from peerdisco.dataset.arguments import check_column_names
 from peerdisco.dataset.lookup.keys import Key, KeyColumn, successor
 from peerdisco.dataset.lookup.parts import Part, inspect_part
@@ -224,7 +225,7 @@ class _Snapshot:
                 for group, stored in self.parts[part].read(self.cluster, members, wanted):
                     table = _conform(stored, schema)
                     mask = select(group, table[key.name].cast(self.key.arrow_type))
-                    yield from iter_rows(table.filter(mask).select(self.returned.names))
+                    yield from iter_rows(filter_rows(table, mask).select(self.returned.names))
         except NotFound as error:
             raise NotFound(
                 error.status,

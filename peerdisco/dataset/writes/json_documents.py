@@ -13,6 +13,7 @@ import pyarrow as pa
 
 from peerdisco.dataflow.columns.json_types import JSON
 from peerdisco.dataflow.columns.nesting import inner_arrays, inner_types, types_within
+from peerdisco.dataflow.columns.selecting import without_offsets
 from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, find_consumers, rewrite_plan, walk
@@ -140,7 +141,7 @@ def has_null_members(array: pa.Array) -> bool:
     """Return True if any struct within the values has a null field."""
     if not inner_types(array.type):
         return False
-    members = inner_arrays(array.drop_null())
+    members = inner_arrays(without_offsets(array).drop_null())
     has_null = pa.types.is_struct(array.type) and any(member.null_count for member in members)
     return has_null or any(map(has_null_members, members))
 

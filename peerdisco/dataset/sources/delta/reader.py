@@ -19,6 +19,7 @@ from peerdisco.dataflow.columns.conversion import converted
 from peerdisco.dataflow.columns.footers import metadata_of
 from peerdisco.dataflow.columns.nesting import inner_arrays, inner_types, with_inner_arrays
 from peerdisco.dataflow.columns.parquet import first_row, read_parquet, row_groups
+from peerdisco.dataflow.columns.selecting import filter_rows
 from peerdisco.dataflow.columns.statistics import Bound, may_hold
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
@@ -106,7 +107,7 @@ def delta_file_reader(
                     arrays[field.name] = pa.repeat(value, len(batch))
         rows = pa.record_batch(arrays or {FILLER: pa.nulls(len(batch))})
         if is_kept is not None:
-            rows = rows.filter(pa.array(is_kept[: len(batch)]))
+            rows = filter_rows(rows, pa.array(is_kept[: len(batch)]))
             is_kept = is_kept[len(batch) :]
         yield rows
 

@@ -28,6 +28,7 @@ from pyiceberg.types import DoubleType, FloatType, StructType
 
 from peerdisco.dataflow.columns.nesting import inner_arrays, with_inner_arrays
 from peerdisco.dataflow.columns.parquet import read_parquet
+from peerdisco.dataflow.columns.selecting import filter_rows
 from peerdisco.dataflow.columns.statistics import Bound, may_hold
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
 from peerdisco.dataset.sources.delta.reader import (
@@ -110,7 +111,7 @@ def iceberg_file_reader(
     for batch in read_parquet(fd, url, converter.names, {}, BATCH_ROWS, split, None, is_needed):
         rows = batch if batch.num_columns else pa.record_batch({FILLER: pa.nulls(len(batch))})
         if is_kept is not None:
-            rows = rows.filter(pa.array(is_kept[: len(batch)]))
+            rows = filter_rows(rows, pa.array(is_kept[: len(batch)]))
             is_kept = is_kept[len(batch) :]
         try:
             table = converter.convert(rows)
