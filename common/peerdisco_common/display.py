@@ -6,7 +6,7 @@ import datetime as dt
 from collections.abc import Iterable, Sequence
 
 from peerdisco_common.plural import plural
-from peerdisco_common.rest.bad_records import TOO_MANY
+from peerdisco_common.rest.bad_records import NO_SUCCESS, TOO_MANY
 from peerdisco_common.rest.jobs import (
     CallsView,
     JobState,
@@ -72,6 +72,8 @@ def resume_hint(job: JobView, now: float, *, in_shell: bool = False) -> str:
         how = f"--resume {job.name} (resume= in Python)"
     until = moment(job.resumable_until)
     hint = f"To keep its finished tasks, run it again with {how} before {until} UTC."
+    if job.error is not None and job.error.message.startswith(NO_SUCCESS):
+        return f"Fix the cause of the bad records. {hint}"
     if has_too_many_bad_records(job):
         return f"Fix the cause of the bad records, or raise max_bad_records to accept them. {hint}"
     return hint

@@ -7,6 +7,8 @@ from peerdisco_common.rest.messages import View
 
 TOO_MANY = "too many bad records"
 """The beginning of the error of a job that has exceeded its `max_bad_records`."""
+NO_SUCCESS = f"{TOO_MANY}: no call of the step"
+"""The beginning of that error if a step has only skipped rows, which no limit allows."""
 
 
 class BadRecordView(View, frozen=True, kw_only=True):

@@ -15,7 +15,7 @@ _NARROW_FLOATS = "ml_dtypes"
 
 def is_tensor(value: object) -> bool:
     """Return True for an array that Arrow cannot read as it is."""
-    kind = type(value)
+    kind: type = type(value)
     if _is_foreign_array(kind):
         return True
     return may_be_tensor(kind) and _is_narrow_float(getattr(value, "dtype", ""))

@@ -17,10 +17,12 @@ from __future__ import annotations
 
 import os
 import pickle
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from itertools import takewhile
 from pathlib import Path
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, ClassVar, TypeAlias, TypeVar
 
 import pyarrow as pa
 
@@ -38,10 +40,10 @@ Saved: TypeAlias = bytes | pa.Table | None
 """A call's arguments as they were before the call: pickled, a batch, or None if they are lost."""
 
 FAILURES_MAX = 50
-"""A task is retried once this many rows in a row have failed for an unknown reason.
-
-A function that caches its results passes every control, even during an outage.
-"""
+"""A task is retried once this many of its rows in a row have failed for an unknown reason."""
+TRUSTED_CONTROLS = 1
+"""A function that caches its results passes every control, even during an outage. A task therefore
+runs again in another process if it ends after more controls than this, with no new success."""
 NO_SUCCESS = "its process has not shown that other rows still work"
 
 
@@ -52,6 +54,9 @@ class Repeats(Evidence):
         block: The step's block in `marks`.
         is_warm: Whether a call of the step has succeeded in an earlier task of this process.
     """
+
+    _controls: ClassVar[Counter[Path | None]] = Counter()
+    """How many rows each step has blamed in this process since its last new success."""
 
     def __init__(
         self, number: int, step: str, marks: CallMarks, block: int, *, is_warm: bool
@@ -67,7 +72,7 @@ class Repeats(Evidence):
         self._first_failure = b""
         """The mark of the first call that has failed since the function was last seen to work."""
         self._failures = 0
-        self._has_lost_row = False
+        self._must_retry = False
         self._unproven: list[Saved] = []
         """The calls whose rows were skipped before the process had a success."""
 
@@ -83,25 +88,31 @@ class Repeats(Evidence):
         except Exception as error:
             if not self._deserves_second_try(function, saved, error, rows):
                 raise
+            first_error = last_line(error)
         else:
             return self._keep(function, saved, result)
-        self._restore_counts(before)
+        _reset(self._counts, before)
         try:
             result = function(*_restore(saved))
         except Exception as error:
             if find_blame(error) is not Blame.ELSEWHERE:
                 self.count_skipped(rows)
+            if last_line(error) != first_error:  # A bad row would fail in the same way again.
+                self._controls[self._path] += TRUSTED_CONTROLS
             raise
         return self._keep(function, saved, result)
 
     def follow(self, outputs: Iterable[T]) -> Iterator[T]:
         try:
-            yield from outputs
+            yield from takewhile(lambda _: not self._must_retry, outputs)
         except TooManyBadRecords:
             if self._suspect is None:  # Otherwise, the count includes rows that may be good.
                 raise
         if self._suspect is not None:
             raise blame_process(refuse_to_skip(self._suspect, NO_SUCCESS))
+        is_doubtful = self._failures and self._controls[self._path] > TRUSTED_CONTROLS
+        if is_doubtful and not self._marks.crashes:
+            self._marks.crash(self._block, b"", "only repeated calls have succeeded")
 
     def _deserves_second_try(
         self, function: Callable[..., Any], saved: Saved, error: Exception, rows: int
@@ -121,6 +132,7 @@ class Repeats(Evidence):
             if not self._repeat(function, self._load_control()):
                 self._give_up_process(saved, error)
             elif saved is not None:
+                self._controls[self._path] += 1
                 return True
         if blame is not Blame.ELSEWHERE:
             self.count_skipped(rows)
@@ -144,32 +156,32 @@ class Repeats(Evidence):
         self._has_success = True
         self._first_failure = b""
         self._failures = 0
+        del self._controls[self._path]
         self._counts[self._succeeded] = 1
-        unproven, self._unproven = self._unproven, []
-        # If a skipped row works now, it was good, and only a retry of the task can bring it back.
-        self._has_lost_row |= any(self._repeat(function, call) for call in unproven)
-        if unproven and not self._has_lost_row and self._repeat(function, self._control):
-            self._suspect = None
+        if self._unproven and not self._must_retry:
+            # If a skipped row works now, it was good, and only a retry can bring it back.
+            has_good_row = any(self._repeat(function, call) for call in self._unproven)
+            self._must_retry = has_good_row or not self._repeat(function, self._control)
+            self._suspect = self._suspect if self._must_retry else None
+            self._unproven.clear()
         return result
 
     def _repeat(self, function: Callable[..., Any], saved: Saved) -> bool:
-        """Repeat a call, discard its result and counters, and return True if it has succeeded."""
+        """Repeat a call, and return True if it succeeds. Its result and counters are discarded."""
         if saved is None:
             return False
-        before = dict(self._counts)
+        side_results = RUNNING.facts.side_results if RUNNING.facts else {}
+        counts_before, results_before = dict(self._counts), dict(side_results)
         try:
             function(*_restore(saved))
         except Exception:
             return False
         finally:
-            self._restore_counts(before)
+            _reset(self._counts, counts_before)
+            _reset(side_results, results_before)
         self._has_success = True
         self._first_failure = b""
         return True
-
-    def _restore_counts(self, counts: dict[str, int]) -> None:
-        self._counts.clear()
-        self._counts.update(counts)
 
     def _load_control(self) -> Saved:
         if self._control is None and self._path is not None:
@@ -187,6 +199,11 @@ class Repeats(Evidence):
                 pickle.dumps(saved if type(saved) is bytes else copy_table(saved))
             )
             temporary.replace(self._path)
+
+
+def _reset(values: dict[str, T], before: dict[str, T]) -> None:
+    values.clear()
+    values.update(before)
 
 
 def _save(arguments: tuple[Any, ...]) -> Saved:

@@ -13,14 +13,13 @@ from collections.abc import Iterable, Iterator
 
 from peerdisco.spec.reports.counters import INTERNAL, sum_counters
 from peerdisco_common.plural import plural
-from peerdisco_common.rest.bad_records import TOO_MANY
+from peerdisco_common.rest.bad_records import NO_SUCCESS
 
 _SUCCEEDED = f"{INTERNAL}succeeded "
 _TIMED_OUT = f"{INTERNAL}timed out "
 _SKIPPED = f"{INTERNAL}skipped "
 SKIPPED_ROWS_MAX = 3
 """A step without a successful call may skip this many rows, so that a tiny input can be all bad."""
-NO_SUCCESS = f"{TOO_MANY}: no call of the step"
 
 
 def name_success_counter(operator: int) -> str:
@@ -41,9 +40,9 @@ def name_skip_counter(operator: int, step: str) -> str:
     return f"{_SKIPPED}{operator} {step}"
 
 
-def has_outcomes(counters: Iterable[tuple[str, int]]) -> bool:
-    """Return True if a task has counted the outcomes of its calls."""
-    return any(name.startswith(_SUCCEEDED) for name, _ in counters)
+def list_success_counters(names: Iterable[str]) -> list[str]:
+    """Return the names of success counters. A task that may skip rows has one for each step."""
+    return [name for name in names if name.startswith(_SUCCEEDED)]
 
 
 def has_timeouts(counters: Iterable[tuple[str, int]]) -> bool:
@@ -65,8 +64,8 @@ def explain_lack_of_success(counters: Iterable[tuple[str, int]]) -> str:
         if rows > SKIPPED_ROWS_MAX:
             return (
                 f"{NO_SUCCESS} '{step}' has succeeded, and {rows:,} rows have failed, so "
-                "max_bad_records does not apply. Fix the cause, or catch the error in the function "
-                "if all rows may be bad"
+                "max_bad_records does not apply. If all rows may be bad, catch the error in the "
+                "function"
             )
     return ""
 

@@ -45,12 +45,14 @@ class Wait:
         until: The end of the backoff. No node may run the task earlier.
         attempts_ended: The number of unsuccessful attempts before this wait.
         local_nodes: The nodes that hold the task's inputs.
+        proven_nodes: The nodes that go first for this attempt, since the task's stage works there.
     """
 
     since: float
     until: float
     attempts_ended: int
     local_nodes: frozenset[str]
+    proven_nodes: frozenset[str]
 
 
 class RetryTimers:
@@ -120,6 +122,7 @@ class RetryTimers:
                 attempts_ended=attempts_ended,
                 # Segments move when their producers run again, so each retry locates its inputs.
                 local_nodes=self._locality.find_local_nodes(state, key),
+                proven_nodes=_find_proven_nodes(state, key),
             )
             self._waits[key] = wait
         return wait
@@ -132,6 +135,8 @@ class RetryTimers:
         task = state.task(key)
         stage_nodes = self._placement.get_nodes(key[0], eligible_nodes)
         due = wait.until
+        if not wait.proven_nodes.isdisjoint(stage_nodes):
+            return due if node in wait.proven_nodes else due + config.retry_elsewhere_s
         if node not in wait.local_nodes and any(other in wait.local_nodes for other in stage_nodes):
             due = max(due, wait.since + config.locality_delay_s)
         if node in task.failed_on and any(other not in task.failed_on for other in stage_nodes):
@@ -186,6 +191,18 @@ class RetryTimers:
         """Return the earliest time at which a delayed task of the stage is due, or None."""
         backoffs = self._backoffs.get(stage)
         return backoffs[0][0] if backoffs else None
+
+
+def _find_proven_nodes(state: JobState, key: TaskKey) -> frozenset[str]:
+    """Return the nodes that have finished tasks of a stage, after every second crash of a task.
+
+    Only such a node can prove that a task's first row is bad (`dataset/execution/repeats.py`). The
+    other retries go elsewhere, because that node may have broken since.
+    """
+    crashes = state.task(key).failures.get(ErrorKind.WORKER_LOST, 0)
+    if not (crashes and crashes % 2 == 0 and state.spec and state.spec.options.max_bad_records):
+        return frozenset()
+    return frozenset(task.holder for task in state.stages[key[0]].tasks if task.done)
 
 
 def _grow_delay(first_s: float, factor: float, failures: int, longest_s: float) -> float:

@@ -260,3 +260,29 @@ def test_a_slow_task_gets_backups_unless_they_are_off(cluster, tmp_path):
     starts = {one.name: len(one.read_text()) for one in tmp_path.glob("slow-*")}
     assert starts.pop("slow-default") > 1
     assert {"slow-off": 1, "slow-map": 1, "slow-executor": 1} == starts
+
+
+@pytest.mark.ci("share")
+@pytest.mark.parametrize(
+    ("gpus", "env", "expected"),
+    [
+        (0.25, {}, ["PCI_BUS_ID", "false", "true"]),
+        (1, {}, ["PCI_BUS_ID", None, None]),
+        (
+            0.25,
+            {
+                "CUDA_DEVICE_ORDER": "FASTEST_FIRST",
+                "XLA_CLIENT_MEM_FRACTION": ".2",
+                "TF_FORCE_GPU_ALLOW_GROWTH": "false",
+            },
+            ["FASTEST_FIRST", None, "false"],
+        ),
+    ],
+    ids=["share", "whole", "chosen"],
+)
+def test_gpu_libraries_have_defaults_that_the_user_may_override(start, gpus, env, expected):
+    def look(line, params):
+        names = "CUDA_DEVICE_ORDER", "XLA_PYTHON_CLIENT_PREALLOCATE", "TF_FORCE_GPU_ALLOW_GROWTH"
+        yield line, list(map(os.environ.get, names))
+
+    assert [expected] == values(start(map=look, gpus=gpus, env=env))

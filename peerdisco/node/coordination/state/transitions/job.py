@@ -26,12 +26,13 @@ from peerdisco.node.coordination.state.tasks import StageState
 from peerdisco.node.coordination.state.transitions.losses import close_reopened
 from peerdisco.node.coordination.state.transitions.mutations import discard_all_work, retire_attempt
 from peerdisco.spec.bad_records import COUNTER, Tally, add_to, over_count, over_share
-from peerdisco.spec.calls.timed_calls import NO_SUCCESS, explain_lack_of_success, has_outcomes
+from peerdisco.spec.calls.timed_calls import explain_lack_of_success, list_success_counters
 from peerdisco.spec.left_files import BYTES_COUNTER, FILES_COUNTER, TOO_MANY
 from peerdisco.spec.messages.task_messages import ErrorKind, TaskError
 from peerdisco.spec.reports.counters import ROWS_TAKEN, name_counters, sum_counters, unpack_counters
 from peerdisco.spec.reports.run_logs import FILES_BYTES_MAX, FILES_LIMIT, FILES_MAX
 from peerdisco.spec.wire_versions import Feature, supports
+from peerdisco_common.rest.bad_records import NO_SUCCESS
 
 COORDINATORS_MAX = 100
 """The number of coordinator changes that are kept for display."""
@@ -133,7 +134,7 @@ def check_bad_records(state: JobState) -> None:
         state.fatal_error = TaskError(ErrorKind.USER, message)
     elif total and (message := _judge_steps(state, state.spec)):
         if message.startswith(NO_SUCCESS):
-            message += f"; `peerdisco job bad-records {state.spec.name}` lists them"
+            message += f". `peerdisco job bad-records {state.spec.name}` lists the errors"
         state.fatal_error = TaskError(ErrorKind.USER, message)
 
 
@@ -157,8 +158,11 @@ def _judge_steps(state: JobState, spec: JobSpec) -> str:
             counters += name_counters(stage.counter_names, totals.counts)
             reusing += [stage] if totals.reused else []
     message = explain_lack_of_success(counters)
-    is_excused = message.startswith(NO_SUCCESS) and any(map(_has_uncounted_success, reusing))
-    return "" if is_excused else message
+    if not message.startswith(NO_SUCCESS):
+        return message
+    for stage in filter(_has_uncounted_success, reusing):
+        counters += ((name, 1) for name in list_success_counters(stage.counter_names))
+    return explain_lack_of_success(counters)
 
 
 def _has_uncounted_success(stage: StageState) -> bool:
@@ -167,7 +171,9 @@ def _has_uncounted_success(stage: StageState) -> bool:
     That job had no `max_bad_records`, or ran on an earlier release.
     """
     return any(
-        not has_outcomes(name_counters(stage.counter_names, unpack_counters(task.counters)))
+        not list_success_counters(
+            stage.counter_names[index] for index in unpack_counters(task.counters)
+        )
         for task in stage.tasks
         if task.done and task.made_by and task.records_in
     )

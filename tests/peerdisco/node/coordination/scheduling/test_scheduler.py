@@ -42,10 +42,11 @@ def homes_of(item):
     return item.urls[0].removeprefix("blob:").split(",")
 
 
-def job(homes):
+def job(homes, **options):
     """A running map stage with one task for each list of home nodes."""
     inputs = tuple(Input((f"blob:{','.join(nodes)}",), size=10) for nodes in homes)
     spec = JobSpec("j", "me", (StageSpec("map", Grouping.SPLIT),), (), 0, "3.11")
+    spec = replace(spec, options=replace(spec.options, **options))
     state = JobState()
     apply(state, JobSubmitted(spec, "pack", 0.0))
     apply(state, InputsResolved(inputs, tuple("" for _ in inputs), 0.0))
@@ -157,6 +158,19 @@ def test_a_task_whose_inputs_are_out_of_reach_is_repeated_with_growing_pauses():
 def finish(state, scheduler, number, now):
     apply(state, AttemptEnded(number, Finished(()), now))
     scheduler.on_success(number, 0, now)
+
+
+@pytest.mark.parametrize(("limit", "chosen"), [(0, "c"), (10, "a")])
+def test_a_task_that_may_skip_its_row_returns_to_a_node_where_its_stage_works(limit, chosen):
+    state, scheduler = job([ALIVE, ALIVE], max_bad_records=limit)
+    finish(state, scheduler, assign(state, scheduler, 1, "a", 0.0), 0.0)
+    for node in "ab":
+        fail(state, assign(state, scheduler, 0, node, 0.0), ErrorKind.WORKER_LOST)
+    scheduler.choose(state, "b", eligible_nodes=ALIVE, now=0.0)
+    now = CONFIG.retry_elsewhere_s / 2
+    assert [chosen] == [
+        node for node in ALIVE if scheduler.choose(state, node, eligible_nodes=ALIVE, now=now).task
+    ]
 
 
 def test_a_straggler_gets_a_backup_on_another_node():
