@@ -18,6 +18,7 @@ Two kinds of retry are *urgent*, and go before the tasks that have never run:
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection
 from dataclasses import dataclass
 from heapq import heappop, heappush
@@ -28,13 +29,16 @@ from peerdisco.node.coordination.scheduling.locality import Locality
 from peerdisco.node.coordination.scheduling.placement import Placement
 from peerdisco.node.coordination.state.dependencies import is_task_ready
 from peerdisco.node.coordination.state.state import JobState
-from peerdisco.node.coordination.state.tasks import IdleTasks, TaskKey
+from peerdisco.node.coordination.state.status_messages import AttemptState
+from peerdisco.node.coordination.state.tasks import IdleTasks, JobTask, TaskKey
 from peerdisco.spec.messages.task_messages import ErrorKind
 
 ELSEWHERE_FACTOR = 8
 """The factor by which a task's wait for a different node grows with each machine error."""
 MACHINE_ERRORS = (ErrorKind.NODE, ErrorKind.WORKER_LOST)
 """The kinds of failure that may be specific to one node."""
+PROVEN_FAILURES_MAX = 2
+"""A node on which a task has failed this often may have broken since it finished other tasks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,7 +140,9 @@ class RetryTimers:
         stage_nodes = self._placement.get_nodes(key[0], eligible_nodes)
         due = wait.until
         if not wait.proven_nodes.isdisjoint(stage_nodes):
-            return due if node in wait.proven_nodes else due + config.retry_elsewhere_s
+            if node not in wait.proven_nodes:
+                return due + config.retry_elsewhere_s
+            stage_nodes = [other for other in stage_nodes if other in wait.proven_nodes]
         if node not in wait.local_nodes and any(other in wait.local_nodes for other in stage_nodes):
             due = max(due, wait.since + config.locality_delay_s)
         if node in task.failed_on and any(other not in task.failed_on for other in stage_nodes):
@@ -193,16 +199,23 @@ class RetryTimers:
         return backoffs[0][0] if backoffs else None
 
 
-def _find_proven_nodes(state: JobState, key: TaskKey) -> frozenset[str]:
-    """Return the nodes that have finished tasks of a stage, after every second crash of a task.
+def may_have_bad_row(state: JobState, task: JobTask) -> bool:
+    """Return True if a task has crashed, and may skip the row that has caused that."""
+    may_skip = state.spec is not None and state.spec.options.max_bad_records
+    return bool(may_skip and task.failures.get(ErrorKind.WORKER_LOST))
 
-    Only such a node can prove that a task's first row is bad (`dataset/execution/repeats.py`). The
-    other retries go elsewhere, because that node may have broken since.
+
+def _find_proven_nodes(state: JobState, key: TaskKey) -> frozenset[str]:
+    """Return the nodes that have finished tasks of a crashed task's stage, if it may skip rows.
+
+    Only such a node can prove that a task's first row is bad (`dataset/execution/repeats.py`).
     """
-    crashes = state.task(key).failures.get(ErrorKind.WORKER_LOST, 0)
-    if not (crashes and crashes % 2 == 0 and state.spec and state.spec.options.max_bad_records):
+    task = state.task(key)
+    if not may_have_bad_row(state, task):
         return frozenset()
-    return frozenset(task.holder for task in state.stages[key[0]].tasks if task.done)
+    failures = Counter(past.node for past in task.past if past.state is AttemptState.FAILED)
+    holders = (other.holder for other in state.stages[key[0]].tasks if other.done)
+    return frozenset(node for node in holders if failures[node] < PROVEN_FAILURES_MAX)
 
 
 def _grow_delay(first_s: float, factor: float, failures: int, longest_s: float) -> float:

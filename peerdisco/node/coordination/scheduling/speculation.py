@@ -24,6 +24,7 @@ from peerdisco.node.coordination.scheduling.config import SchedulerConfig
 from peerdisco.node.coordination.scheduling.decisions import Choice
 from peerdisco.node.coordination.scheduling.locality import Locality
 from peerdisco.node.coordination.scheduling.placement import Placement
+from peerdisco.node.coordination.scheduling.retries import may_have_bad_row
 from peerdisco.node.coordination.state.dependencies import is_task_ready
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.task_inputs import list_inputs
@@ -230,7 +231,8 @@ class Speculator:
         # Only a task's newest attempt counts, so that each copy has time before the next starts.
         if number != task.running[-1] or len(task.running) >= self._config.copies_max:
             return math.inf
-        if not can_speculate(state, attempt.stage):
+        # A copy on a node that cannot prove the row bad would only use up the task's retries.
+        if not can_speculate(state, attempt.stage) or may_have_bad_row(state, task):
             return math.inf
         running_on = [state.attempts[other].node for other in task.running]
         stage_nodes = self._placement.get_nodes(attempt.stage, eligible_nodes)

@@ -160,17 +160,29 @@ def finish(state, scheduler, number, now):
     scheduler.on_success(number, 0, now)
 
 
-@pytest.mark.parametrize(("limit", "chosen"), [(0, "c"), (10, "a")])
-def test_a_task_that_may_skip_its_row_returns_to_a_node_where_its_stage_works(limit, chosen):
+@pytest.mark.parametrize(
+    ("limit", "failed", "chosen"), [(0, "ab", "c"), (10, "ab", "a"), (10, "aba", "c")]
+)
+def test_a_task_that_may_skip_its_row_returns_to_a_node_where_its_stage_works(
+    limit, failed, chosen
+):
     state, scheduler = job([ALIVE, ALIVE], max_bad_records=limit)
     finish(state, scheduler, assign(state, scheduler, 1, "a", 0.0), 0.0)
-    for node in "ab":
+    for node in failed:
         fail(state, assign(state, scheduler, 0, node, 0.0), ErrorKind.WORKER_LOST)
     scheduler.choose(state, "b", eligible_nodes=ALIVE, now=0.0)
     now = CONFIG.retry_elsewhere_s / 2
     assert [chosen] == [
         node for node in ALIVE if scheduler.choose(state, node, eligible_nodes=ALIVE, now=now).task
     ]
+
+
+def test_a_crashed_task_that_may_skip_its_row_gets_no_backup():
+    state, scheduler = job([ALIVE, ALIVE], max_bad_records=10)
+    finish(state, scheduler, assign(state, scheduler, 1, "a", 0.0), 1.0)
+    fail(state, assign(state, scheduler, 0, "a", 0.0), ErrorKind.WORKER_LOST)
+    assign(state, scheduler, 0, "b", 1.0)
+    assert scheduler.choose(state, "c", eligible_nodes=ALIVE, now=1000.0).task is None
 
 
 def test_a_straggler_gets_a_backup_on_another_node():
