@@ -84,11 +84,13 @@ SHARING_SHARE = 0.06
 """The probability that `sharing` replaces the first workload, if no earlier substitute did."""
 STATEMENTS_SHARE = 0.15
 """The same for `statements`, which is drawn after `sharing`."""
+OVERLAP_SHARE = 0.12
+"""The same for `overlap`, which is drawn last."""
 SUBSTITUTES = (
     *("foreign", "libraries", "total_order", "written", "resources", "reuse", "dirty", "scans"),
     *("appends", "limited", "tombstones", "versions", "schedules"),
     *ITEM_JOBS,
-    *("holds", "notifications", "repeats", "sharing", "statements", "duties"),
+    *("holds", "notifications", "repeats", "sharing", "statements", "duties", "overlap"),
 )
 """Workloads that the generator never picks directly, and only substitutes for other workloads."""
 EPHEMERAL_SHARE = 0.15
@@ -487,6 +489,8 @@ def _draw_special_work(schedule: Schedule, workloads: Mapping[str, object]) -> S
     for name, share in (("sharing", SHARING_SHARE), ("statements", STATEMENTS_SHARE)):
         if stream(seed, "swarm", name).random() < share and name in workloads:
             return _with_first(schedule, (name,))
+    if stream(seed, "swarm", "overlap").random() < OVERLAP_SHARE and "overlap" in workloads:
+        return with_overlaps(_with_first(schedule, ("overlap",)))
     return schedule
 
 
@@ -587,6 +591,17 @@ def with_hit_commits(schedule: Schedule, every_s: float = COMMIT_HIT_EVERY_S) ->
         return Fault(at, "kill", "coordinator:committing", {"back_s": back_s, "after_s": after_s})
 
     return _with_recurring(schedule, "hit commits", every_s, fault)
+
+
+def with_overlaps(schedule: Schedule) -> Schedule:
+    """Add low disks, on which overlapping stages release outputs. Half of the seeds have GPUs."""
+
+    def fault(at: float, draws: Stream) -> Fault:
+        return Fault(at, "disk_low", "worker", {"for_s": _draw_seconds(draws, 2.0, 10.0)})
+
+    if stream(schedule.seed, "swarm", "overlap on GPUs").random() < 0.5:
+        schedule = replace(with_resources(schedule), workloads=schedule.workloads[:1])
+    return _with_recurring(schedule, "low disks", FILLED_EVERY_S, fault)
 
 
 def _with_full_disks(schedule: Schedule) -> Schedule:

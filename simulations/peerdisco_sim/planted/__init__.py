@@ -18,6 +18,7 @@ from peerdisco_sim.planted import (
     items,
     jobs,
     notifications,
+    overlap,
     raft,
     registers,
     reuse,
@@ -30,7 +31,7 @@ from peerdisco_sim.planted.bug import Bug
 
 _MODULES = (
     *(blobs, registers, raft, jobs, items, calls, reuse, writes, versions),
-    *(schedules, notifications, sharing, health, archives),
+    *(schedules, notifications, sharing, health, archives, overlap),
 )
 
 BUGS: Mapping[str, Bug] = {

@@ -17,6 +17,7 @@ total_order  sorts by sampled ranges
 reuse        pipelines that are cached or resumed, while their inputs and their code change
 dirty        jobs with counters and bad records, also cached and resumed
 scans        pipelines whose later stages read inputs, by decisions that may flip
+overlap      pipelines whose stages overlap like a query's parallel steps, while disks run low
 resources    jobs at the same time, whose stages ask for slots, memory, GPUs and labels
 sharing      small queries on nodes that a batch job has filled
 statements   short and long statements, which compete for granted and extra slots
@@ -57,6 +58,7 @@ from peerdisco_sim.workloads.libraries import LibrariesWork
 from peerdisco_sim.workloads.limited import LimitedWork
 from peerdisco_sim.workloads.notifications import NotificationsWork
 from peerdisco_sim.workloads.operator import OperatorWork
+from peerdisco_sim.workloads.overlap import OverlapWork
 from peerdisco_sim.workloads.pauses import PausedWork
 from peerdisco_sim.workloads.programs import PROGRAMS, pipeline
 from peerdisco_sim.workloads.repeats import RepeatsWork
@@ -98,6 +100,7 @@ WORKLOADS: Mapping[str, Factory] = {
     "reuse": ReuseWork,
     "dirty": DirtyWork,
     "scans": ScansWork,
+    "overlap": OverlapWork,
     "libraries": LibrariesWork,
     "pagerank": PageRankWork,
     "paused": PausedWork,

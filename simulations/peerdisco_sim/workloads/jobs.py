@@ -314,7 +314,8 @@ class JobRunner:
             self._work.wrong("J1 wrong totals", f"{finished.view.name}: {finished.view.stages}")
         if not program.ordered:
             return
-        results = [tuple(chain(*finished.records))] if program.is_total else finished.records
+        is_whole = program.is_total or program.is_listed_in_order
+        results = [tuple(chain(*finished.records))] if is_whole else finished.records
         for result in results:
             keys = [key for key, _ in result]
             if keys != sorted(keys):

@@ -50,6 +50,7 @@ class SampleProgram:
         side_results: What its tasks `put`.
         temporary: Whether its results stay on the nodes that made them.
         is_total: Whether its results must be sorted as a whole.
+        is_listed_in_order: The same, for a job that keeps the order of its inputs.
         auto_partitions: Whether its reduces are sized by the data.
         reuse: Goes into the JobSpec, as do `resumable_s`, `libraries`, `environment` and
             `output_change`.
@@ -79,6 +80,7 @@ class SampleProgram:
     input_names: tuple[str, ...] = ()
     file_groups: tuple[messages.FileGroups, ...] = ()
     is_small_sql: bool = False
+    is_listed_in_order: bool = False
 
 
 # -- word count -----------------------------------------------------------------------------
