@@ -20,7 +20,7 @@ from collections.abc import Collection
 
 from peerdisco.node.coordination.state.forecasts import SizeConfig, estimate_remaining_bytes
 from peerdisco.node.coordination.state.log_events import ConsumedReleased, OutputsReleased
-from peerdisco.node.coordination.state.overlap import is_costly
+from peerdisco.node.coordination.state.overlap import is_costly, is_suspended
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.spec.disk_space import says_no_space
 from peerdisco.spec.messages.task_messages import Failed, Finished, Outcome
@@ -86,8 +86,12 @@ class DiskSpace:
         if isinstance(outcome, Finished):
             self._releases.pop(stage, None)
             self._was_full = False
-            if self._stored is not None and self._is_transient(stage):
-                self._stored[node] += sum(output.size for output in outcome.outputs)
+            if self._is_transient(stage):
+                size = sum(output.size for output in outcome.outputs)
+                if self._stored is not None:
+                    self._stored[node] += size
+                if is_suspended(self._draft, stage + 1):
+                    self._consumed[stage] += size
             if stage and self._is_transient(stage - 1):
                 self._consumed[stage - 1] += outcome.bytes_in
         elif isinstance(outcome, Failed):
@@ -128,7 +132,8 @@ class DiskSpace:
     def _is_transient(self, stage: int) -> bool:
         """Return True if a stage's outputs may be released as soon as they have been read."""
         is_kept = stage in self._protected_stages or is_costly(self._draft, stage)
-        return self._draft.overlaps(stage + 1) and not is_kept
+        has_reader = stage + 1 < len(self._draft.stages) and self._draft.overlaps(stage + 1)
+        return has_reader and not is_kept
 
     def protect_stage(self, stage: int) -> None:
         """Protect a stage's outputs from being deleted to free disk space.

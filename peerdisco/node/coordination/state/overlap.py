@@ -18,6 +18,9 @@ from __future__ import annotations
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import JobTask, StageState, TaskKey
 
+UNTIL_FINAL = 1 << 62
+"""The `StageState.failed_early` that suspends a stage until its types are final."""
+
 
 def list_unconfirmed(stage: StageState) -> list[int]:
     """Return the finished tasks that may have used other types than a new attempt would."""

@@ -12,6 +12,7 @@ from peerdisco.node.coordination.state.log_events import (
     OutputsLost,
     OutputsReleased,
 )
+from peerdisco.node.coordination.state.overlap import UNTIL_FINAL, is_suspended
 from peerdisco.node.coordination.state.results import can_recompute_for_readers
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import READING_ALL, JobTask, TaskKey, has_segments
@@ -51,10 +52,13 @@ def on_released(state: JobState, event: OutputsReleased) -> None:
 
 
 def on_consumed_released(state: JobState, event: ConsumedReleased) -> None:
-    """Give up the outputs of a stage that the next stage has already read."""
-    if not 0 <= event.stage < len(state.stages):
+    """Give up the outputs of a stage that the next stage has read, or cannot read yet."""
+    if not 0 <= event.stage < len(state.stages) - 1:
         return
     stage = state.stages[event.stage]
+    if is_suspended(state, event.stage + 1):
+        # Unread outputs go too. Recomputing them at each change of the types would take too long.
+        state.stages[event.stage + 1].failed_early = UNTIL_FINAL
     needed = set(list_needed(state, event.stage))
     for number, task in enumerate(stage.tasks):
         if task.available and number not in needed and has_segments(task):
@@ -133,6 +137,8 @@ def list_needed(state: JobState, stage: int) -> Sequence[int]:
     if stage + 1 == len(state.stages):
         return range(len(producers))
     following = state.stages[stage + 1]
+    if following.failed_early == UNTIL_FINAL and is_suspended(state, stage + 1):
+        return ()
     if state.reads_bundles(stage + 1):
         # The log lacks the labels of bundled outputs, so any reader may need any of them.
         has_reader = following.done < len(following.tasks) and any(

@@ -215,7 +215,7 @@ def on_stage_complete(state: JobState, stage: int, at: float) -> None:
 
     That may complete the next stage too, in which case the stages after it are handled in turn.
     """
-    is_revised = False
+    may_lack_inputs = False
     for number in range(stage, len(state.stages)):
         state.history.add_event(at, "", "Stage %s finished", state.stage_name(number))
         if number + 1 == len(state.stages):
@@ -229,16 +229,17 @@ def on_stage_complete(state: JobState, stage: int, at: float) -> None:
         was_complete = following.complete
         if following.is_outdated:
             revise_stage(state, number + 1, at)
-            is_revised = True
+            may_lack_inputs = True
         elif state.overlaps(number + 1):
             add_ready_tasks(state, number + 1)
+        may_lack_inputs |= bool(following.failed_early)
         following.is_growing = False
         following.is_outdated = False
         following.runs_again = False
         confirm_types(state, number + 1, at)
         if was_complete or not following.complete:
             break
-    if is_revised:  # The tasks that run again may need outputs that have been lost.
+    if may_lack_inputs:  # The tasks that run again may need outputs that have been lost.
         reopen_lost(state, at)
 
 
