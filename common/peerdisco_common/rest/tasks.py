@@ -100,6 +100,8 @@ class TaskView(View, frozen=True, kw_only=True):
         share: If several tasks divide a large partition among them, this task's index and the
             number of those tasks.
         made_by: For a reused task, the job that made its outputs.
+        sources: For a parallel step on a GPU, the number of the earlier task and the partition
+            number of each input.
     """
 
     task: int
@@ -122,6 +124,7 @@ class TaskView(View, frozen=True, kw_only=True):
     scanned: int | None = None
     share: tuple[int, int] | None = None
     made_by: str = ""
+    sources: tuple[tuple[int, int], ...] | None = None
 
 
 class TaskList(View, frozen=True, kw_only=True):

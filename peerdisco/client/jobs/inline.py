@@ -370,7 +370,7 @@ def _reconstruct_task(
     stage_spec = spec.stages[stage]
     task_view = None
     has_ranges = spec.auto_partitions and stage_spec.grouping is Grouping.GROUP_LABEL
-    if stage and (has_ranges or stage_spec.inputs):
+    if stage and (has_ranges or stage_spec.inputs or stage_spec.overlaps):
         task_view = next(iter(cluster.tasks(spec.name, stage, first=number, limit=1).tasks), None)
         if task_view is None:
             raise NotFound(404, f"stage {stage_spec.name} of job {spec.name} has no task {number}")
@@ -399,7 +399,10 @@ def _reconstruct_task(
             if share:
                 inputs = [entry for entry in inputs if share.includes(entry.producer, entry.label)]
             return _LocalTask(first, inputs, share=task_view.share or WHOLE)
-        if stage_spec.gathered_bytes or (stage_spec.overlaps and stage_spec.gpus):
+        if task_view is not None and task_view.sources is not None:
+            by_source = {(entry.producer, entry.label): entry for entry in inputs}
+            return _LocalTask(0, [by_source[source] for source in task_view.sources])
+        if stage_spec.gathered_bytes:
             raise BadJob(
                 f"stage {stage_spec.name} gathers the outputs of other tasks, so its tasks cannot "
                 "be repeated alone. To debug it, run the query with runner='inline'"

@@ -15,6 +15,7 @@ import sys
 import time
 from collections.abc import Container, Iterable, Iterator
 from contextlib import contextmanager
+from itertools import takewhile
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
@@ -345,7 +346,7 @@ def _build_bars(job: JobView, pace: _Pace) -> list[_Bar]:
             stage.name,
             stage.percent or stage.done,
             100 if stage.percent else stage.total,
-            _describe_rows(stage)
+            _describe_rows(stage, job)
             + [f"{stage.reused} reused"] * may_reuse(job)
             + _format_nonzero(running=stage.running, failed=stage.failed),
         )
@@ -354,12 +355,14 @@ def _build_bars(job: JobView, pace: _Pace) -> list[_Bar]:
     return bars + preparing
 
 
-def _describe_rows(stage: StageView) -> list[str]:
+def _describe_rows(stage: StageView, job: JobView) -> list[str]:
     """Return the finished rows, the rate and the remaining time of a parallel step."""
     from peerdisco_common.display import row_progress
 
     phrases = row_progress(stage)
-    if stage.running and stage.rows_per_s and stage.rows > stage.rows_done:
+    earlier = takewhile(lambda other: other is not stage, job.stages)
+    has_all_rows = all(other.done == other.total for other in earlier)
+    if has_all_rows and stage.running and stage.rows_per_s and stage.rows > stage.rows_done:
         phrases.append(f"{span((stage.rows - stage.rows_done) / stage.rows_per_s)} left")
     return phrases
 

@@ -232,6 +232,7 @@ class TasksApi:
             labels=task.labels,
             scanned=task.scanned,
             share=task.share,
+            sources=task.sources,
             made_by=task.made_by,
         )
 

@@ -67,6 +67,7 @@ class TaskDetail(Message, frozen=True, array_like=True):
         made_by: The job that computed the outputs, if they were reused.
         scanned, share: See `JobTask`. `scanned` is None unless the task reads the job's inputs
             directly in a scan. `share` is None unless several tasks divide the same partitions.
+        sources: See `JobTask`. It is None unless the task belongs to a GPU step that may overlap.
     """
 
     number: int
@@ -88,6 +89,7 @@ class TaskDetail(Message, frozen=True, array_like=True):
     made_by: str = ""
     scanned: int | None = None
     share: tuple[int, int] | None = None
+    sources: tuple[tuple[int, int], ...] | None = None
 
 
 class TaskPage(Message, frozen=True, array_like=True):

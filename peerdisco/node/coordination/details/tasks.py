@@ -56,6 +56,7 @@ def build_task_page(
 def describe_task(state: JobState, stage: int, number: int) -> TaskDetail:
     """Return the current details of task `number` of a stage."""
     task = state.stages[stage].tasks[number]
+    spec = state.stage_specs[stage]
     description, input_count = _describe_inputs(state, stage, task)
     is_grouped_by_node = stage > 0 and not task.is_scan and state.grouping(stage) in BY_NODE
     has_key = task.done and _may_be_stored(state, stage)
@@ -81,6 +82,7 @@ def describe_task(state: JobState, stage: int, number: int) -> TaskDetail:
         made_by=task.made_by,
         scanned=task.scanned,
         share=None if task.share == WHOLE else task.share,
+        sources=task.sources if spec.overlaps and spec.gpus else None,
     )
 
 

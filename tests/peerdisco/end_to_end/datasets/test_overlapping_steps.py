@@ -10,7 +10,7 @@ pytest.importorskip("duckdb")
 import pyarrow as pa
 from pyarrow import parquet
 
-from peerdisco import from_items, increment_counter, per_process, read
+from peerdisco import Job, from_items, increment_counter, per_process, read
 from peerdisco.functions.task import get, put
 from tests.peerdisco.end_to_end.conftest import forked_daemons, wait_until
 
@@ -201,6 +201,20 @@ def test_a_gpu_task_has_several_whole_batches_with_and_without_a_cache(peer):
         rows = decoded.map_batches(measure, gpus=1, **how).collect(**options)
         assert list(rows) == expected
         assert rows.jobs[0].status().stages[2].done < len(expected) / 3
+
+
+def test_a_task_that_has_gathered_batches_can_be_debugged(peer, calls, tmp_path):
+    def infer(rows):
+        calls.add(rows[0])
+        return [1 // (rows[0] - 100)]
+
+    with pytest.raises(ZeroDivisionError) as raised:
+        from_items(list(range(128)), peer=peer).map_batches(infer, **ON_GPU).collect()
+    error = raised.value.__cause__
+    (tmp_path / "calls").unlink()
+    with pytest.raises(Exception, match="by zero"):
+        Job(error.job, peer).debug(trusted=True)
+    assert calls.read() == [100]
 
 
 def test_a_step_without_rows_ignores_a_model_that_cannot_load(numbers):

@@ -14,7 +14,7 @@ from io import BytesIO
 
 import pytest
 
-from peerdisco import DDFS, Job, PeerdiscoError
+from peerdisco import DDFS, Job, PeerdiscoError, read
 from peerdisco import map as cluster_map
 from peerdisco.client import Cluster
 from peerdisco.client.target import parse_target
@@ -60,6 +60,29 @@ def small_disk(nodes):
     finally:
         nodes.stop()
         subprocess.run([umount, str(root)], check=True)
+
+
+@pytest.mark.slow
+def test_decoded_rows_may_need_ten_times_the_disk(small_disk, nodes, tmp_path):
+    pytest.importorskip("duckdb")
+    files, rows_per_file, row_bytes = 2 * SIZE_MB, 10, 1 << 19
+    for file in range(files):
+        (tmp_path / "in" / f"{file:02}").mkdir(parents=True)
+        numbers = range(file * rows_per_file, (file + 1) * rows_per_file)
+        (tmp_path / f"in/{file:02}/n.csv").write_text("n\n" + "\n".join(map(str, numbers)))
+
+    def decode(rows):
+        return [row | {"image": os.urandom(row_bytes)} for row in rows]
+
+    def infer(rows):
+        time.sleep(0.02)
+        return [{"n": row["n"], "size": len(row["image"])} for row in rows]
+
+    how = {"format": "rows", "rows": 2, "parallel": True}
+    numbers = read(tmp_path / "in", peer=nodes("small", "--slots", "3").http)
+    rows = numbers.map_batches(decode, **how).map_batches(infer, **how).collect()
+    assert list(rows) == [{"n": n, "size": row_bytes} for n in range(files * rows_per_file)]
+    assert not any(stage.failed for stage in rows.jobs[0].status().stages)
 
 
 @pytest.mark.slow
