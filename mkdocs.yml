@@ -83,6 +83,7 @@ nav:
       - docs/reference/databases.md
       - docs/reference/dataset-methods.md
       - docs/reference/datasets.md
+      - docs/reference/overlapping-steps.md
       - docs/reference/plans.md
       - docs/reference/deployment.md
       - docs/reference/disco-differences.md

@@ -399,10 +399,12 @@ def _tasks_status(job: JobView) -> str:
     stages = () if job.state.is_final else job.sampling or job.stages
     for number, stage in enumerate(stages):
         if stage.total and (stage.running or stage.done or stage.failed):
-            status = ", ".join([_format_counts(stage), *_describe_rows(stage)])
+            status = ", ".join([_format_counts(stage), *_describe_rows(stage, job)])
             busy = [earlier for earlier in stages[:number] if earlier.running or earlier.waiting]
             if busy and stage.pending:  # as when lost outputs are made again
                 status += f"; waits for {_format_counts(busy[0])}"
+            if stage.rows and stage.running:  # Later steps overlap, and lack most of their rows.
+                break
     if job.state.is_final and may_reuse(job):
         status += f", {reuse_tally(job)}"
     return status

@@ -23,7 +23,8 @@ class ExecutionConfig:
         worker_tasks_max: How many short tasks of a job may share a process.
         lasting_idle_s: How long an idle persistent process (see `per_process`) is kept while its
             stage is not complete.
-        lasting_idle_max: How many idle persistent processes a node keeps for each slot.
+        lasting_idle_max: How many idle persistent processes a node keeps for each slot. A job
+            does not end its own models' processes to meet this limit.
         shared_idle_s: How long a worker process that has run only SQL is kept for later queries.
             With 0, every job gets new processes.
         slot_wait_s: How long an attempt waits for a slot before it fails.

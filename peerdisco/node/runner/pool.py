@@ -442,12 +442,10 @@ class WorkerPool:
             self._freed.set()
             idle = self._list_idle_persistent()
             if len(idle) > self._config.lasting_idle_max * self._slots_max:
-                # The job's stages may overlap, and then they take turns even in a single slot.
+                # The job's own stages may overlap, and would keep evicting each other's models.
                 job = worker.allocation.job
-                own = [other for other in idle if other.allocation.job == job]
-                latest = {other.allocation.stage: other for other in own}
-                spared = [*latest.values(), *(other for other in own if other.allocation.devices)]
-                if oldest := next((other for other in idle if other not in spared), None):
+                others = (one for one in idle if one.spans_stages or one.allocation.job != job)
+                if oldest := next(others, None):
                     self._discard(oldest)
         else:
             if not (is_over or worker.is_persistent or request.assignment.batch):

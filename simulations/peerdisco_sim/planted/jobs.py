@@ -15,7 +15,7 @@ from peerdisco.node.coordination.scheduling import standbys
 from peerdisco.node.coordination.scheduling.decisions import Decisions
 from peerdisco.node.coordination.state import contributions, task_keys
 from peerdisco.node.coordination.state.grouping import InputGroup
-from peerdisco.node.coordination.state.log_events import JobPhase, StandbyAdopted
+from peerdisco.node.coordination.state.log_events import AttemptEnded, JobPhase, StandbyAdopted
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import Attempt, JobTask, TaskKey
 from peerdisco.node.coordination.state.transitions import attempts, losses, mutations, revising
@@ -86,14 +86,14 @@ def double_output() -> None:
     """Plant a bug that counts records twice if a task and its speculative copy both succeed."""
     original = attempts._on_success
 
-    def finished(state: JobState, attempt: Attempt, outcome: Finished, at: float) -> None:
+    def finished(state: JobState, attempt: Attempt, outcome: Finished, end: AttemptEnded) -> None:
         task = state.task((attempt.stage, attempt.task))
         if task.done:
             outputs = sorted((*task.outputs, *outcome.outputs), key=lambda output: output.label)
             change_task(state, attempt.stage, attempt.task, outputs=tuple(outputs))
             return
         others = {number: state.attempts[number] for number in task.running}
-        original(state, attempt, outcome, at)
+        original(state, attempt, outcome, end)
         state.lost_attempts.update(others)
 
     put(attempts, "_on_success", finished)
@@ -190,7 +190,7 @@ def _lost_outputs(seed: int, *kinds: str) -> Schedule:
 @bug("J1 wrong result", schedule=lambda seed: _lost_outputs(seed, "scatter"))
 def stale_consumer() -> None:
     """Plant a bug that keeps a finished task's outputs although its inputs have changed."""
-    original = revising._undo_task
+    original = revising.undo_task
 
     def undo(state: JobState, key: TaskKey, at: float) -> None:
         if not state.task(key).done:
@@ -201,7 +201,7 @@ def stale_consumer() -> None:
             voiding(state, key, at)
 
     voiding = revising._make_void
-    put(revising, "_undo_task", undo)
+    put(revising, "undo_task", undo)
     put(revising, "_make_void", make_void)
 
 

@@ -6,7 +6,8 @@ every output that they read exists. There are two exceptions:
 - The first stage may open while the job's inputs are still being listed, and gains a task for each
   further input.
 - A *concurrent* stage opens together with the stage before it. Its tasks may start before they are
-  ready, and receive the remaining inputs while they run.
+  ready, and receive the remaining inputs while they run. A query's concurrent stages have further
+  rules (`overlap.py`).
 
 A task stops being ready when one of its producers must run again, because its outputs were lost.
 """
