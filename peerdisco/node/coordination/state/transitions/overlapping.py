@@ -12,7 +12,7 @@ from peerdisco.node.coordination.state.transitions.losses import reopen_lost
 from peerdisco.node.coordination.state.transitions.mutations import change_task
 from peerdisco.node.coordination.state.transitions.revising import undo_task
 
-RETYPED = "%d tasks of %s run again, because the types of their columns were not final"
+RETYPED = "Stage %s repeats %d of its tasks, because the types of their columns were not final"
 
 
 def add_ready_tasks(state: JobState, number: int) -> None:
@@ -62,5 +62,5 @@ def confirm_types(state: JobState, number: int, at: float) -> None:
         change_task(state, number, task, is_outdated=True)
     stage.is_retyped = True
     state.cached.invalidate_stage(number)
-    state.history.add_event(at, "", RETYPED, len(unconfirmed), state.stage_name(number))
+    state.history.add_event(at, "", RETYPED, state.stage_name(number), len(unconfirmed))
     reopen_lost(state, at)
