@@ -16,6 +16,7 @@ import time
 from collections.abc import Container, Iterable, Iterator
 from contextlib import contextmanager
 from itertools import takewhile
+from math import prod
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
@@ -361,9 +362,10 @@ def _describe_rows(stage: StageView, job: JobView) -> list[str]:
 
     phrases = row_progress(stage)
     earlier = takewhile(lambda other: other is not stage, job.stages)
-    has_all_rows = all(other.done == other.total for other in earlier)
-    if has_all_rows and stage.running and stage.rows_per_s and stage.rows > stage.rows_done:
-        phrases.append(f"{span((stage.rows - stage.rows_done) / stage.rows_per_s)} left")
+    # Steps overlap, so the earlier stages may have produced only a part of the rows so far.
+    rows = stage.rows / prod(other.done / other.total for other in earlier if other.done)
+    if stage.running and stage.rows_per_s and rows > stage.rows_done:
+        phrases.append(f"{span((rows - stage.rows_done) / stage.rows_per_s)} left")
     return phrases
 
 

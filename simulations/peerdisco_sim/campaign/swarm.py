@@ -84,7 +84,7 @@ SHARING_SHARE = 0.06
 """The probability that `sharing` replaces the first workload, if no earlier substitute did."""
 STATEMENTS_SHARE = 0.15
 """The same for `statements`, which is drawn after `sharing`."""
-OVERLAP_SHARE = 0.12
+OVERLAP_SHARE = 0.25
 """The same for `overlap`, which is drawn last."""
 SUBSTITUTES = (
     *("foreign", "libraries", "total_order", "written", "resources", "reuse", "dirty", "scans"),
