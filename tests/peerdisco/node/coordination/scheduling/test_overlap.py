@@ -6,9 +6,10 @@ import asyncio
 
 import pytest
 
-from peerdisco.messages import RunOptions
+from peerdisco.messages import GPU, RunOptions
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
+from tests.peerdisco.node.coordination.scheduling.sites import Site
 
 INPUTS = [f"raw://w{number} w" for number in range(6)]
 ANSWER = {"w": 6} | {f"w{number}": 1 for number in range(6)}
@@ -36,6 +37,20 @@ async def test_a_job_ends_however_few_slots_its_stages_share(world, pack, groupi
     last = StageSpec("last", Grouping.GROUP_ALL, concurrent=True)
     await submit(world, pack, stages=(*stages(grouping), last), options=options)
     assert ANSWER == await world.counts(await world.ended("n0", "job@1"))
+
+
+@pytest.mark.ci
+async def test_short_tasks_never_take_the_slot_between_two_tasks_of_a_gpu(world, pack):
+    site = Site(world, pack)
+    await site.start("n0", slots=3, gpus=1)
+    site.seconds["job"] = lambda task: (0.05, 0.2)[task.stage]
+    model = StageSpec("model", Grouping.SPLIT, gpus=GPU, overlaps=True)
+    await site.submit("job", 60, [StageSpec("decode", Grouping.SPLIT), model])
+    await site.ready("job")
+    began = site.of("job", 1)[2].began
+    later = [run for run in site.of("job", 0) if run.began > began]
+    assert {sum(not other.task.stage for other in run.beside) for run in later} <= {0, 1}
+    assert later
 
 
 async def test_a_task_begins_while_the_last_one_before_it_runs(world, pack):
