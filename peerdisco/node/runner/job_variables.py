@@ -7,9 +7,9 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from peerdisco.messages import JobSpec
+from peerdisco.messages import JobSpec, Resources
 from peerdisco.spec.reports.masking import Mask
-from peerdisco.spec.resources import Resources, Variables, list_gpu_defaults, task_variables
+from peerdisco.spec.resources import Variables, list_gpu_defaults, task_variables
 from peerdisco.spec.variables import MASK_ONLY, MissingSecret, find_passwords, secrets_from
 from peerdisco_common.bounded import BoundedDict
 

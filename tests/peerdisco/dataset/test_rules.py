@@ -430,8 +430,8 @@ def test_batches_are_not_halved_while_most_rows_fail(bad, sent_max, calls_max, t
             print(len(numbers), file=file)
         return [1 // (n >= bad) * n for n in numbers]
 
-    made = from_items(range(300), tasks=1).map_batches(embed, rows=50, format="rows")
-    assert list(range(bad, 300)) == rows(made, max_bad_records=300)
+    made = from_items(range(301), tasks=1).map_batches(embed, rows=50, format="rows")
+    assert list(range(bad, 301)) == rows(made, max_bad_records=300)
     sizes = list(map(int, log.read_text().split()))
     assert sum(sizes) <= sent_max
     assert len(sizes) <= calls_max
