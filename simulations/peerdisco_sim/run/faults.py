@@ -365,6 +365,8 @@ def _corrupt(injector: Injector, names: list[str], params: Params) -> None:
         paths = disk.files.paths(SEGMENTS)
         finished = {path.rpartition("/")[0] for path in paths if path.endswith(f"/{INDEX}")}
         outputs = [path for path in paths if path.rpartition("/")[0] in finished]
+        # Like final results, side results are hashed only when they become blobs, a moment later.
+        outputs = [path for path in outputs if not path.endswith("/side-results")]
         for path in injector.draws.sample(outputs, min(int(params["files"]), len(outputs))):
             disk.corrupt(path)
             corrupted += 1
