@@ -10,6 +10,7 @@ from typing import Any
 import pyarrow as pa
 
 from peerdisco.dataflow.collect import columns
+from peerdisco.dataflow.columns.selecting import take_rows
 from peerdisco.dataflow.snapshot_records import take_chunk
 from peerdisco.dataflow.values.models import without_models
 from peerdisco.dataflow.values.tensors import copy_for_table
@@ -110,7 +111,11 @@ class ColumnCalls:
         if misfits:
             kept = [index for position, index in enumerate(kept) if position not in misfits]
         is_range = bool(kept) and kept[-1] - kept[0] + 1 == len(kept)
-        rows = table.slice(kept[0], len(kept)) if is_range else table.take(pa.array(kept, "int64"))
+        rows = (
+            table.slice(kept[0], len(kept))
+            if is_range
+            else take_rows(table, pa.array(kept, "int64"))
+        )
         schema = narrow_schema(self._step.extend(rows.schema, column.type), self._node.wanted)
         by_name = dict(zip(rows.column_names, rows.columns, strict=True)) | {
             self._step.name: column

@@ -14,6 +14,7 @@ from typing import Any, Protocol
 import pyarrow as pa
 from pyarrow import compute
 
+from peerdisco.dataflow.columns.selecting import filter_rows
 from peerdisco.dataflow.errors import shown
 from peerdisco.dataflow.snapshot_records import deep_copy
 from peerdisco.dataset.plan.dividing import Parallel
@@ -240,7 +241,7 @@ def filter_tables(
         mask = [first, *islice(verdicts, min(count, len(table)) - 1)]
         if len(mask) < len(table):
             pending.appendleft(table[len(mask) :])
-        yield table[: len(mask)].filter(mask)
+        yield filter_rows(table[: len(mask)], mask)
         count = min(2 * count, BATCH_ROWS)
 
 

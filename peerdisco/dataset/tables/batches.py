@@ -23,6 +23,7 @@ from peerdisco.dataflow.columns.conversion import converted
 from peerdisco.dataflow.columns.frames import to_frame
 from peerdisco.dataflow.columns.json_types import JSON, has_json
 from peerdisco.dataflow.columns.nesting import inner_arrays, inner_types, types_within
+from peerdisco.dataflow.columns.selecting import take_rows, without_offsets
 from peerdisco.dataflow.columns.tables import as_table, copy_table
 from peerdisco.dataflow.errors import shown
 from peerdisco.dataflow.values.tensors import is_tensor, may_be_tensor, to_numpy
@@ -81,7 +82,7 @@ def _to_numpy(column: Any) -> Any:
         inner = _to_numpy(pa.chunked_array([column.combine_chunks().flatten()]))
         return inner.reshape(len(column), column.type.list_size, *inner.shape[1:])
     if types.is_fixed_size_list(column.type):  # The items behind a null would turn all into floats.
-        arrays = iter(_to_numpy(column.drop_null()))
+        arrays = iter(_to_numpy(without_offsets(column).drop_null()))
         is_valid = column.is_valid().to_pylist()
         return np.fromiter((next(arrays) if valid else None for valid in is_valid), object)
     if (types.is_integer(column.type) and column.null_count) or has_json(column.type):
@@ -100,7 +101,7 @@ def _to_polars(table: pa.Table) -> Any:
 
 
 FORMATS: dict[str, Callable[[pa.Table], Any]] = {
-    "arrow": lambda table: table,
+    "arrow": without_offsets,  # The function may select rows itself.
     "pandas": lambda table: to_frame(mark_nulls(table)),
     "polars": _to_polars,
     "numpy": lambda table: dict(
@@ -237,7 +238,7 @@ class BatchOriginals:
         fresh = FORMATS[self._form](self._table.select([name]))
         rows = _find_original_rows(values, self._fragile[name], _values(fresh, name))
         if rows is not None:
-            return column.take(pa.array(rows, pa.int64()))
+            return take_rows(column, pa.array(rows, pa.int64()))
         objects = self._list_objects(values) if has_json(column.type) else None
         return exact_array(objects, column.type) if objects else None
 
