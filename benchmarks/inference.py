@@ -1,8 +1,9 @@
 """Measures models and other slow functions in datasets, beside Daft and Ray Data.
 
-    make bench NAME=inference                       everything, about 25 minutes
+    make bench NAME=inference                       all parts but `gpu`, about 25 minutes
     make bench NAME=inference ARGS="--size 0.02"    a quick run
     make bench NAME=inference ARGS="--only images,embedded --peers daft"
+    make bench NAME=inference ARGS="--only gpu"     the part that needs a real GPU
 
 The first run installs the other systems and downloads MiniLM (90 MB). The last line of output is a
 JSON object with these figures:
@@ -20,6 +21,13 @@ JSON object with these figures:
     next_day_share    The fraction of calls that `cache=True` makes after a new folder adds 1%.
     wrong_vectors     The vectors that differ from a plain loop's, if one of three nodes is killed.
     lost_share        The fraction of calls that this loss repeats.
+    overlap_x_ideal   The wall time to decode images, pass them to a stand-in for a GPU that sleeps
+                      25 ms in each call, and write the result, divided by the slowest step's time.
+    gpu_images_x_plain, gpu_texts_x_plain
+                      The wall time to embed images with ViT-B/16 or texts with BERT-base on a GPU,
+                      divided by that of a plain PyTorch program.
+    gpu_images_x_peer, gpu_texts_x_peer
+                      The same times, divided by those of the faster peer.
 
 The ratios to other systems are also reported for CPU time, as in `embed_cpu_x_pool`.
 """
@@ -36,8 +44,8 @@ from common_parts import peers
 from common_parts.options import build_comparison_parser
 from common_parts.reference import print_machine
 
-PARTS = ("embed", "images", "embedded", "sleep", "resume", "next_day", "node_loss")
-NEED_LIBRARIES = {"embed", "images", "embedded", "node_loss"}
+PARTS = ("embed", "images", "embedded", "sleep", "resume", "next_day", "node_loss", "overlap")
+NEED_LIBRARIES = {"embed", "images", "embedded", "node_loss", "gpu"}
 WITHOUT_TELEMETRY = {
     "DAFT_ANALYTICS_ENABLED": "0",
     "DO_NOT_TRACK": "1",
@@ -48,21 +56,25 @@ WITHOUT_TELEMETRY = {
 RESTARTED = "BENCH_RESTARTED"
 
 
-def restart_with_libraries() -> None:
+def restart_with_libraries(environment: str) -> None:
     """Replace this process with one in the environment that has the model and the peers."""
-    python = peers.python("inference")
+    python = peers.python(environment)
     variables = peers.build_environment(paths=[peers.REPOSITORY / "examples"]) | WITHOUT_TELEMETRY
     os.execve(python, [str(python), *sys.argv], os.environ | variables | {RESTARTED: "1"})
 
 
 def main() -> None:
-    parser = build_comparison_parser(__doc__, PARTS, ("daft", "ray"), limit_s=600)
+    parser = build_comparison_parser(__doc__, (*PARTS, "gpu"), ("daft", "ray"), limit_s=600)
+    parser.set_defaults(only=",".join(PARTS))
     parser.add_argument("--rounds", type=int, default=3, help="turns of each system (%(default)s)")
     parser.add_argument("--images", type=Path, help="a folder that keeps the images between runs")
     options = parser.parse_args()
+    needs_gpu = "gpu" in options.only
+    if needs_gpu and len(options.only) > 1:
+        parser.error("the part gpu has its own libraries, so run it alone")
     if NEED_LIBRARIES.intersection(options.only) and RESTARTED not in os.environ:
-        restart_with_libraries()
-    from inference_parts import comparing, scheduling
+        restart_with_libraries("gpu" if needs_gpu else "inference")
+    from inference_parts import comparing, gpu, scheduling
 
     measures = {
         "embed": comparing.measure_embedding,
@@ -72,6 +84,8 @@ def main() -> None:
         "resume": scheduling.measure_resuming,
         "next_day": scheduling.measure_next_day,
         "node_loss": scheduling.measure_node_loss,
+        "overlap": gpu.measure_overlap,
+        "gpu": gpu.measure_real_gpu,
     }
     figures = {"reference_s": print_machine()}
     for part in options.only:

@@ -40,7 +40,11 @@ DIFFERENCES = ("full_query_extra_s",)
             ("sweep_x_local",),
         ),
         ("calls", "--size 0.002 --rounds 1", ("async_x_loop", "rate_used", "lookup_growth")),
-        ("inference", "--only sleep,next_day --size 0.02", ("sleep_x_ideal", "next_day_share")),
+        (
+            "inference",
+            "--only sleep,next_day,overlap --size 0.02",
+            ("sleep_x_ideal", "next_day_share", "overlap_x_ideal"),
+        ),
         ("search", f"--pages {BENCHMARKS.parent / 'webui'}", ("index_x_loop", "lookup_growth")),
         ("programs", "--size 0.05 --rounds 1", ("restart_s", "full_query_extra_s")),
         pytest.param(

@@ -60,13 +60,13 @@ def dask_cluster() -> Iterator[Client]:
 
 
 @contextmanager
-def ray_cluster(store_bytes: int | None = None) -> Iterator[None]:
+def ray_cluster(store_bytes: int | None = None, processors: int = PROCESSORS) -> Iterator[None]:
     """Start Ray on this machine. By default, Ray chooses the size of its object store."""
     import ray
 
     with TemporaryDirectory(prefix="", ignore_cleanup_errors=True) as directory:
         ray.init(
-            num_cpus=PROCESSORS,
+            num_cpus=processors,
             include_dashboard=False,
             object_store_memory=store_bytes,
             logging_level=logging.ERROR,
@@ -77,7 +77,7 @@ def ray_cluster(store_bytes: int | None = None) -> Iterator[None]:
         try:
             # Ray starts its worker processes only when they first run a task.
             wait = ray.remote(lambda: time.sleep(0.5))
-            ray.get([wait.remote() for _ in range(2 * PROCESSORS)])
+            ray.get([wait.remote() for _ in range(2 * processors)])
             yield
         finally:
             ray.shutdown()

@@ -27,7 +27,7 @@ PACKAGES = {
     "pysyncobj": "pysyncobj",
 }
 """The module to import in order to check that each system is installed."""
-ISOLATED = ("sail", "inference", "pysyncobj")
+ISOLATED = ("sail", "inference", "gpu", "pysyncobj")
 """The systems and benchmarks that have a virtual environment of their own."""
 INSTALLED = "installed.txt"
 """The file in which an environment lists its requirements, once all of them are installed."""
@@ -50,7 +50,7 @@ def _prepare_environment(suffix: str) -> Path:
     program = folder / "bin" / "python"
     with (REPOSITORY / "pyproject.toml").open("rb") as file:
         requirements = tomllib.load(file)["dependency-groups"][GROUP + suffix]
-    if suffix == "-inference":  # peerdisco's workers need the model's libraries too.
+    if suffix in ("-inference", "-gpu"):  # peerdisco's workers need the model's libraries too.
         requirements.append(f"--editable={REPOSITORY}[data]")
     record = folder / INSTALLED
     if record.exists() and record.read_text().splitlines() == requirements:

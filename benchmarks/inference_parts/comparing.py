@@ -53,13 +53,20 @@ def prepare_images(folder: Path, options: Any) -> Path:
     return source
 
 
-def take_turns(source: Path, folder: Path, systems: Sequence[str], options: Any) -> Times:
+def take_turns(
+    source: Path,
+    folder: Path,
+    systems: Sequence[str],
+    options: Any,
+    module: str = "systems",
+    tolerance: float = TOLERANCE,
+) -> Times:
     """Run each system in a new process in every round. Raises SystemFailed for a wrong result."""
     times: dict[str, list[list[float]]] = {system: [] for system in systems}
     expected = None
     for turn, system in enumerate(list(systems) * options.rounds):
         target = folder / f"result-{turn}"
-        command = [sys.executable, "-m", "inference_parts.systems", system, source, target]
+        command = [sys.executable, "-m", f"inference_parts.{module}", system, source, target]
         ended = subprocess.run(
             command, capture_output=True, text=True, timeout=options.limit, check=False
         )
@@ -67,7 +74,7 @@ def take_turns(source: Path, folder: Path, systems: Sequence[str], options: Any)
             raise SystemFailed(f"{system} has failed:\n{ended.stderr}")
         vectors = read_vectors(target)
         expected = vectors if expected is None else expected
-        if vectors.shape != expected.shape or not np.allclose(vectors, expected, atol=TOLERANCE):
+        if vectors.shape != expected.shape or not np.allclose(vectors, expected, atol=tolerance):
             raise SystemFailed(f"the results of {system} and {systems[0]} differ")
         wall_s, cpu_s = json.loads(ended.stdout.splitlines()[-1])
         times[system].append([wall_s, cpu_s])
