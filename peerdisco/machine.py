@@ -223,7 +223,12 @@ class Processes(Protocol):
         """Do the setup for starting workers now, so the first starts quickly. Raises OSError."""
 
     async def start_worker(
-        self, pack: str, path: str, variables: Variables = (), inherited: Variables = ()
+        self,
+        pack: str,
+        path: str,
+        variables: Variables = (),
+        inherited: Variables = (),
+        stage: int | None = None,
     ) -> Process:
         """Start a worker for a job. Raises OSError if that fails.
 
@@ -232,6 +237,7 @@ class Processes(Protocol):
             path: The path of the serialized job's file.
             variables: Additional environment variables for the worker.
             inherited: If not empty, the base environment to use instead of the node's own.
+            stage: The stage of the worker's first task, whose functions may be loaded in advance.
         """
 
     def forget(self, pack: str) -> None:

@@ -129,6 +129,7 @@ class Contents:
             classes.
         is_trial: Whether the pickle is discarded, so that its classes need no corrections.
         guarded: The objects that may fail to load (`member_objects.py`), keyed by `id`.
+        substitutes: The objects to pickle in place of others, keyed by the `id` of the others.
     """
 
     definitions: dict[int, Any] = field(default_factory=dict)
@@ -139,6 +140,7 @@ class Contents:
     updates_classes: bool = False
     is_trial: bool = False
     guarded: dict[int, object] = field(default_factory=dict)
+    substitutes: dict[int, object] = field(default_factory=dict)
     namespaces: Namespaces = field(default_factory=Namespaces)
 
     def own_functions(self) -> list[FunctionType]:
@@ -219,6 +221,8 @@ def new_pickler(
                 return reduced
             if is_on_windows and (reduced := windows.reduce_for_nodes(value)):
                 return reduced
+            if id(value) in contents.substitutes:
+                return operator.getitem, ([contents.substitutes[id(value)]], 0)
             if id(value) in contents.guarded:
                 return _reduce_guarded(value, contents)
             kind = type(value)

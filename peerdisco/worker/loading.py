@@ -10,6 +10,7 @@ from __future__ import annotations
 import io
 import re
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
@@ -216,38 +217,36 @@ class FunctionCache:
         self._loader = loader
         self._packs: BoundedDict[tuple[str, str], _Pickled] = BoundedDict(PACKS_MAX)
         self._own_classes = frozenset(CLASSES)
-        self._prepared: dict[tuple[str, str], Functions] = {}
+        self._prepared: Functions | None = None
 
     def clear(self) -> None:
         self._packs.clear()
-        self._prepared = {}
+        self._prepared = None
 
-    def prepare(self, pack_id: str, path: str) -> Functions | None:
+    def prepare(self, pack_id: str, path: str, stage: int | None) -> Functions | None:
         """Unpickle a job's functions in advance, so that a later `load` is fast.
 
         Returns None if that fails. `load` will then raise the error.
         """
-        try:
-            functions = self.load(pack_id, path)
-        except Exception:
-            return None
-        self._prepared = {(pack_id, path): functions}
-        return functions
+        with suppress(Exception):
+            self._prepared = self.load(pack_id, path, stage)
+        return self._prepared
 
-    def load(self, pack_id: str, path: str) -> Functions:
-        """Unpickle the functions of a serialized job.
+    def load(self, pack_id: str, path: str, stage: int | None = None) -> Functions:
+        """Unpickle the functions of a serialized job, or only those that one of its stages needs.
 
         Raises OSError, BadPack or BadFunctions.
         """
         slot = (pack_id, path)
-        if (prepared := self._prepared.pop(slot, None)) is not None:
+        pickled = self._packs[slot] = self._packs.use(slot) or _read(self._files, path)
+        payload = pickled.payload.for_stage(stage)
+        prepared, self._prepared = self._prepared, None
+        if prepared is not None and prepared.payload.functions is payload.functions:
             return prepared
         for class_id in list(CLASSES):
             if class_id not in self._own_classes:
                 CLASSES.pop(class_id, None)  # the previous task may have changed it
-        pickled = self._packs.use(slot) or _read(self._files, path)
-        self._packs[slot] = pickled
-        return pickled.load(self._loader(path) if self._loader else PlainLoader())
+        return pickled.load(payload, self._loader(path) if self._loader else PlainLoader())
 
 
 @dataclass(frozen=True, slots=True)
@@ -258,9 +257,9 @@ class _Pickled:
     cloudpickle: str
     spec: JobSpec
 
-    def load(self, loader: Loader) -> Functions:
+    def load(self, payload: jobpack.Payload, loader: Loader) -> Functions:
         try:
-            named = _unpickle("functions", loader, self.payload.functions, self.payload)
+            named = _unpickle("functions", loader, payload.functions, payload)
         except BadFunctions as error:
             if self.cloudpickle == cloudpickle.__version__:
                 raise
@@ -271,7 +270,7 @@ class _Pickled:
         if not isinstance(named, dict):
             raise BadFunctions("the job pack does not contain named functions")
         return Functions(
-            WorkerOptions.from_mapping(named), self.payload, loader, named.get(EXTRAS), self.spec
+            WorkerOptions.from_mapping(named), payload, loader, named.get(EXTRAS), self.spec
         )
 
 

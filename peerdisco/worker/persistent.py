@@ -45,6 +45,7 @@ class Persistent:
             return None
         process = getattr((functions.options.stages or {}).get(task.stage_name), "process", None)
         spans_stages = hasattr(type(process), SPANS_STAGES) and getattr(process, SPANS_STAGES)
+        spans_stages = spans_stages and not functions.payload.by_stage
         return cls(
             task.job, None if spans_stages else task.stage, functions, request.work_directory
         )

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.segments import Segment, in_one_file
 from peerdisco.spec.messages.task_messages import ErrorKind, Failed, Finished, Output, TaskError
-from peerdisco.spec.reports.timing import Phase, Stopwatch, Timing
+from peerdisco.spec.reports.timing import MICROSECONDS, Phase, Stopwatch, Timing
 from peerdisco.spec.running_task import RUNNING
 from peerdisco.spec.shuffle.output_index import INDEX, digest_of, encode_index, outputs_of
 from peerdisco.worker.context import TaskContext
@@ -101,6 +101,7 @@ class Service:
         self._foreign = foreign
         self._ask = ask
         self._root = root
+        self._ended_at = 0.0
         self.persistent: Persistent | None = None
         self.progress: Callable[[], Progress] | None = None
 
@@ -179,6 +180,7 @@ class Service:
             yield Completed(failed, damaged=damaged, lasts=attempt.persistent is not None)
             return
         finally:
+            self._ended_at = self._clock()
             try:
                 attempt.close()
             except Exception as error:  # a reader may still hold a view of its input
@@ -209,10 +211,15 @@ class Service:
             return lambda: None
         stopwatch = RUNNING.stopwatch = Stopwatch(self._clock, Phase.FUNCTIONS)
         before_s, _ = usage()
+        holds_gpu = self.persistent is not None and request.assignment.resources.gpus
+        gpu_idle = int((self._clock() - self._ended_at) * MICROSECONDS) if holds_gpu else 0
 
         def timing() -> Timing:
             cpu_s, peak_bytes = usage()
-            return stopwatch.timing(cpu_s - before_s, peak_bytes, is_final=request.assignment.final)
+            spent = stopwatch.timing(
+                cpu_s - before_s, peak_bytes, is_final=request.assignment.final
+            )
+            return replace(spent, gpu_idle=gpu_idle)
 
         return timing
 
@@ -271,7 +278,9 @@ class _Attempt:
             has_files = self._loaded is not None
             with Phase.LOADING:
                 if self._loaded is None:
-                    self._loaded = self._functions.load(request.assignment.pack, request.pack_path)
+                    self._loaded = self._functions.load(
+                        request.assignment.pack, request.pack_path, request.assignment.stage
+                    )
                 self._task = self._kind(request, self._loaded, self._files)
             self._context = TaskContext(
                 request, self._loaded, self._files, self._root, has_files=has_files

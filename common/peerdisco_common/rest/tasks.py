@@ -309,7 +309,8 @@ class JobTimeline(View, frozen=True, kw_only=True):
         coordinators: Each coordinator, with the time at which it took over.
         slow: The tasks that stand out most, at most five.
         diagnosis: The job's bottleneck, or null if the measurements show no clear one.
-        waiting: An explanation, if the tasks mostly wait for something outside the cluster.
+        waiting: How long a GPU stage has waited for its input, or an explanation if the tasks
+            mostly wait for something outside the cluster.
         usage: The job's use of slots, or null if no task has started.
     """
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import groupby
 from operator import itemgetter
-from typing import Any
+from typing import Any, cast
 
 from peerdisco.dataset.execution.evaluation import Evaluation
 from peerdisco.dataset.execution.folders import Layout
@@ -74,13 +74,12 @@ class Process:
 
         This is False if the stage calls a user's function, whose state must end with the stage.
         """
-        return not self.peerdisco_functions
+        return not self.peerdisco_callers
 
     @property
-    def peerdisco_functions(self) -> list[Callable[..., Any]]:
-        """The user's functions that the stage calls."""
-        steps = (node.step for node in self.program.operators)
-        return [step.function for step in steps if isinstance(step, Function)]
+    def peerdisco_callers(self) -> list[Operator]:
+        """The operators of the stage that call the user's functions."""
+        return [node for node in self.program.operators if isinstance(node.step, Function)]
 
     def peerdisco_trait(self, described: set[int]) -> object:
         """Return the parts of the stage that must be unchanged for `resume` to reuse earlier tasks.
@@ -111,8 +110,8 @@ class Process:
         """Load the stage's models before its first rows exist."""
         self.session(interface.memory_bytes, interface.grown_bytes)
         with suppress(Exception):  # A task with rows reports the error, if there are any rows.
-            for function in self.peerdisco_functions:
-                resolve_per_process(function)
+            for node in self.peerdisco_callers:
+                resolve_per_process(cast("Function", node.step).function)
 
     def __call__(self, interface: Any, _state: None, label: int, records: Any) -> None:
         session = self.session(interface.memory_bytes, interface.grown_bytes)

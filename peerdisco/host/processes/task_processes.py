@@ -93,7 +93,12 @@ class HostProcesses:
         await self._ensure_parent()
 
     async def start_worker(
-        self, pack: str, path: str, variables: Variables = (), inherited: Variables = ()
+        self,
+        pack: str,
+        path: str,
+        variables: Variables = (),
+        inherited: Variables = (),
+        stage: int | None = None,
     ) -> HostProcess:
         parent = await self._ensure_parent()
         no_fork_reason = NOT_FORKED or self._no_fork_reasons.get(pack, {}).get(variables, "")
@@ -105,7 +110,7 @@ class HostProcesses:
         descriptors = Descriptors(their_frames.fileno(), their_output, their_status, their_stacks)
         try:
             environment = self._build_environment(inherited)
-            request = ProcessRequest(pack, path, no_fork_reason, variables, environment)
+            request = ProcessRequest(pack, path, no_fork_reason, variables, environment, stage)
             _send_blocking(parent.control, request, descriptors)
         except BaseException:
             frames.close()

@@ -595,7 +595,7 @@ class WorkerPool:
         try:
             async with asyncio.timeout(self._config.start_timeout_s):
                 process = await processes.start_worker(
-                    pack, path, allocation.variables, allocation.inherited
+                    pack, path, allocation.variables, allocation.inherited, allocation.stage
                 )
                 return PooledWorker(process, pack, allocation, origin=pack)
         except TimeoutError:

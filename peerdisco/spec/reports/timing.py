@@ -27,6 +27,7 @@ class Timing(Message, frozen=True, array_like=True, gc=False):
         storing: Writing and replicating results, and filling or reading the cache.
         cpu: The CPU time of the task's process, and of the programs that it has waited for.
         peak_bytes: The most memory that the task's process has had; of many attempts, the largest.
+        gpu_idle: For a task with a GPU, the time since its process ended the task before.
     """
 
     loading: int = 0
@@ -36,6 +37,7 @@ class Timing(Message, frozen=True, array_like=True, gc=False):
     storing: int = 0
     cpu: int = 0
     peak_bytes: int = 0
+    gpu_idle: int = 0
 
     @property
     def total(self) -> int:
@@ -52,6 +54,7 @@ class Timing(Message, frozen=True, array_like=True, gc=False):
             self.storing + times * other.storing,
             self.cpu + times * other.cpu,
             max(self.peak_bytes, other.peak_bytes),
+            self.gpu_idle + times * other.gpu_idle,
         )
 
 

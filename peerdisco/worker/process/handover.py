@@ -58,6 +58,7 @@ class ProcessRequest(Message, frozen=True, array_like=True):
         path: The pack's file, below the node's data directory.
         fresh: Why the process must be a fresh interpreter; empty when it may be forked.
         environment: If set, it replaces the environment that processes inherit from the parent.
+        stage: The stage whose functions the process is likely to need. None stands for all stages.
     """
 
     pack: str
@@ -65,6 +66,7 @@ class ProcessRequest(Message, frozen=True, array_like=True):
     fresh: str = ""
     variables: Variables = ()
     environment: dict[bytes, bytes] | None = None
+    stage: int | None = None
 
 
 def send(

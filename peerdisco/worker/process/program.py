@@ -24,9 +24,9 @@ class ProgramCache(FunctionCache):
     def __init__(self, root: Path) -> None:
         super().__init__(LocalFiles(root), partial(_definitions, root.absolute()))
 
-    def load(self, pack_id: str, path: str) -> Functions:
+    def load(self, pack_id: str, path: str, stage: int | None = None) -> Functions:
         """Load a serialized job's functions, and unpack its packages into a folder beside it."""
-        functions = super().load(pack_id, path)
+        functions = super().load(pack_id, path, stage)
         if functions.spec and functions.spec.environment and not is_in_environment():
             # With the node's own libraries, results might be wrong without an error.
             raise MissingHere("this worker was not started in the job's environment")

@@ -54,7 +54,7 @@ def run_template(root: Path, control: socket.socket, request: ProcessRequest) ->
     functions = ProgramCache(root)
     # What the imports print belongs to the task that comes first.
     redirect_output(os.dup(first[1].output))
-    prepared = functions.prepare(request.pack, request.path)
+    prepared = functions.prepare(request.pack, request.path, request.stage)
     if prepared is not None and isinstance(prepared.loader, Definitions):
         _preload_imports(prepared.loader.functions)
     if reason := reason_not_to_fork():

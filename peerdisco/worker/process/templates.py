@@ -5,7 +5,8 @@ A template is a process with preloaded code, from which other processes are fork
 A *library template* has loaded libraries such as pandas, and nothing of a job. It forks the
 templates of all jobs that name the same libraries. They inherit the parent's environment, so tasks
 with variables of their own get a template for each set of values, which loads the libraries
-itself. See also `libraries.py`, and `template.py` for the template of a job.
+itself. A stage with a pickle of its own gets its own template too. See also `libraries.py`, and
+`template.py` for the template of a job.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from peerdisco.worker.process.handover import (
     report_status,
     send,
 )
-from peerdisco.worker.process.libraries import are_current, libraries_of, load
+from peerdisco.worker.process.libraries import Libraries, are_current, libraries_of, load
 from peerdisco.worker.process.task import beyond_memory_limits, redirect_output
 from peerdisco.worker.process.template import reason_not_to_fork, run_template
 from peerdisco_common.garbage import paused_collection
@@ -41,6 +42,9 @@ KEPT_MAX = 3
 
 KEPT_S = 300.0
 """A library template without jobs exits after this time."""
+
+_Key = tuple[Variables, int | None]
+"""What distinguishes the templates of one job: their variables, and `Libraries.stage`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +84,9 @@ class Templates:
         self._root = root
         self._children = children
         self._shares = shares
-        self._of_jobs: dict[str, dict[Variables, _Template]] = {}
+        self._of_jobs: dict[str, dict[_Key, _Template]] = {}
+        self._libraries: dict[str, dict[int | None, Libraries]] = {}
+        """What `libraries_of` has found, by pack and stage."""
         self._kept: dict[tuple[str, ...], _Template] = {}
         """Library templates by their modules, the most recently used last."""
 
@@ -92,11 +98,16 @@ class Templates:
 
         If the previous template has ended, a new one is started.
         """
+        known = self._libraries.setdefault(request.pack, {})
+        if request.stage not in known:
+            known[request.stage] = libraries_of(self._root / request.path, request.stage)
+        libraries = known[request.stage]
+        template_key = request.variables, libraries.stage
         for _ in range(2):
             own = self._of_jobs.setdefault(request.pack, {})
-            if request.variables not in own:
-                own[request.variables] = self._template(request, descriptors)
-            template = own[request.variables]
+            if template_key not in own:
+                own[template_key] = self._template(request, descriptors, libraries)
+            template = own[template_key]
             try:
                 send(template.control, request, descriptors)
                 break
@@ -104,14 +115,15 @@ class Templates:
                 self._kept = {
                     key: other for key, other in self._kept.items() if other is not template
                 }
-                self._end(request.pack, request.variables)
+                self._end(request.pack, template_key)
         descriptors.close()
 
     def end(self, pack: str) -> None:
         """Kill a job's template processes, which also ends the tasks that they have forked."""
-        for variables in list(self._of_jobs.get(pack, ())):
-            self._end(pack, variables)
+        for key in list(self._of_jobs.get(pack, ())):
+            self._end(pack, key)
         self._of_jobs.pop(pack, None)
+        self._libraries.pop(pack, None)
 
     def drop_libraries(self) -> None:
         """Stop using the existing library templates for new jobs.
@@ -121,8 +133,8 @@ class Templates:
         while self._kept:
             self._release(self._kept.popitem()[1])
 
-    def _end(self, pack: str, variables: Variables) -> None:
-        template = self._of_jobs[pack].pop(variables)
+    def _end(self, pack: str, key: _Key) -> None:
+        template = self._of_jobs[pack].pop(key)
         if template.versions is not None:
             with suppress(OSError):  # the library template has ended, and the job's with it
                 send(template.control, ProcessRequest(pack))
@@ -137,10 +149,10 @@ class Templates:
         for template in self._all():
             template.close()
 
-    def _template(self, request: ProcessRequest, descriptors: Descriptors) -> _Template:
-        shares = self._shares and not request.variables
-        libraries = libraries_of(self._root / request.path) if shares else None
-        if libraries is None or not (libraries.modules and libraries.are_shared):
+    def _template(
+        self, request: ProcessRequest, descriptors: Descriptors, libraries: Libraries
+    ) -> _Template:
+        if request.variables or not (self._shares and libraries.modules and libraries.are_shared):
             return self._fork(descriptors, lambda ours: run_template(self._root, ours, request))
         modules = libraries.modules
         template = self._kept.pop(modules, None)

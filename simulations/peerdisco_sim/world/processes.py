@@ -123,9 +123,14 @@ class SimProcesses:
         """Do nothing, because the pool has already stopped the workers."""
 
     async def start_worker(
-        self, pack: str, path: str, variables: Variables = (), inherited: Variables = ()
+        self,
+        pack: str,
+        path: str,
+        variables: Variables = (),
+        inherited: Variables = (),
+        stage: int | None = None,
     ) -> SimProcess:
-        del pack, path, variables, inherited
+        del pack, path, variables, inherited, stage
         await asyncio.sleep(self._jittered(self.costs.start_s))
         self._next_pid += 1
         process = SimProcess(self, self._next_pid, SimFiles(self._disk), self._service)

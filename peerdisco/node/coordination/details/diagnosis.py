@@ -9,13 +9,14 @@ This module is pure.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from functools import reduce
 from operator import attrgetter
 from statistics import median
 from typing import NamedTuple
 
 from peerdisco.node.coordination.details.messages import JobStatistics, Span
 from peerdisco.node.coordination.state.status_messages import AttemptState
-from peerdisco.spec.reports.timing import MICROSECONDS
+from peerdisco.spec.reports.timing import MICROSECONDS, Timing
 from peerdisco.spec.shuffle.sampling import STAGE_NAMES
 from peerdisco.spec.writing.written_output import COMMIT
 from peerdisco_common.plural import plural
@@ -85,14 +86,17 @@ def diagnose(statistics: JobStatistics, name_of: Callable[[str], str] = str) -> 
 
 
 def describe_longest_wait(statistics: JobStatistics) -> str:
-    """Describe the stage that lost the most time waiting for something external.
+    """Describe how long each GPU stage has waited for its input, if the job has such stages.
 
-    Returns "" if no stage lost a significant part of the job's time that way.
+    Otherwise, describe the stage that lost the most time waiting for something external, or return
+    "" if no stage lost a significant part of the job's time that way.
     """
     if statistics.submitted_at is None:
         return ""
-    waits = (stage.measure_waiting() for stage in _list_stages(statistics))
-    lost_s, text = max(waits, default=(0.0, ""))
+    stages = _list_stages(statistics)
+    if gpu_waits := [text for stage in stages if (text := stage.describe_gpu_wait())]:
+        return " ".join(gpu_waits)
+    lost_s, text = max((stage.measure_waiting() for stage in stages), default=(0.0, ""))
     took_s = statistics.at - statistics.submitted_at
     return text if lost_s >= max(LOST_S_MIN, LOST_SHARE_MIN * took_s) else ""
 
@@ -152,6 +156,17 @@ class _StageAnalysis:
             span for span in self._good_spans if _loading_s(span) >= LOADING_S_MIN * span.attempts
         )
         return self._to_wall_time(sum(map(_loading_s, slow)))
+
+    def describe_gpu_wait(self) -> str:
+        """Say how long the stage's processes have held a GPU without a batch to work on."""
+        spent = reduce(Timing.plus, (span.timing for span in self._spans), Timing())
+        if not spent.gpu_idle:
+            return ""
+        return (
+            f"On the GPU, stage {self._stage.name} waited "
+            f"{duration((spent.gpu_idle + spent.fetching) / MICROSECONDS)} for its input, and ran "
+            f"its functions for {duration(spent.functions / MICROSECONDS)}."
+        )
 
     def measure_waiting(self) -> tuple[float, str]:
         """Estimate the time that a stage has lost by waiting instead of computing.

@@ -40,7 +40,9 @@ class Run(Job):
             self.progress.on_heartbeat(node, Heartbeat("j", "s", 1, 0, **said))
         self.progress.on_turn(self.state, NODES, ALL_ELIGIBLE, self.now)
 
-    def stage(self, work_s, *, records=lambda _: 1000, loading_s=0.0, labels=6, cpu=0, **more):
+    def stage(
+        self, work_s, *, records=lambda _: 1000, loading_s=0.0, labels=6, cpu=0, gpu_idle=0, **more
+    ):
         """Give each task of the last stage the first free slot, and open the next stage."""
         stage = len(self.state.stages) - 1
         free = {(node, slot): self.now for node in NODES for slot in range(2)}
@@ -49,7 +51,9 @@ class Run(Job):
             slot = min(free, key=free.get)
             attempt = self.begin(task, slot[0], free[slot], stage=stage)
             phases = loading_s if task < len(free) else 0, 0, work_s(task, slot[0])
-            timing = Timing(*(int(one * MICROSECONDS) for one in phases), cpu=cpu)
+            timing = Timing(
+                *(int(one * MICROSECONDS) for one in phases), cpu=cpu, gpu_idle=gpu_idle
+            )
             free[slot] += sum(phases)
             outcome = Finished(outputs, records(task), 1000, timing=timing, **more)
             self.tell(AttemptEnded(attempt, outcome, free[slot]))
@@ -151,6 +155,15 @@ async def test_tasks_that_wait_long_for_something_outside_are_named(work_s, cpu_
         run.progress.add_to_statistics(await run.survey(run.now), run.state)
     )
     assert "map mostly wait" in said and "2.4 s of CPU in 4 min 0 s" in said if waits else not said
+
+
+@pytest.mark.quick
+async def test_the_wait_of_a_gpu_for_its_input_is_reported():
+    run = Run().stage(each(2), gpu_idle=MICROSECONDS // 2)
+    said = describe_longest_wait(
+        run.progress.add_to_statistics(await run.survey(run.now), run.state)
+    )
+    assert "stage map waited 12 s for its input, and ran its functions for 48 s" in said
 
 
 @pytest.mark.quick
