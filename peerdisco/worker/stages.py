@@ -308,6 +308,7 @@ class Interface:
         buffer_bytes: How much the task holds of its records before it spills them.
         share: Its number among the tasks that divide the same partition, and how many these are.
         is_alone: For datasets, whether this task receives all records of its stage.
+        has_gpu: Whether the task has reserved a GPU, or a fraction of one.
         stage_tasks: For datasets, the number of tasks in this stage.
         sides: For datasets, the inputs of the next stage's joins, by name.
         grown_bytes: For datasets, the memory that the task has received automatically, or 0.
@@ -336,6 +337,7 @@ class Interface:
         self.buffer_bytes = request.memory_bytes_max
         self.share = request.assignment.share
         self.stage_tasks = request.assignment.stage_tasks
+        self.has_gpu = bool(request.assignment.resources.gpus)
         self.is_alone = request.assignment.is_alone
         self.sides = {side.name: side for side in request.assignment.sides}
         self._add = add

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
+from itertools import starmap
 from typing import Any
 
 import numpy as np
@@ -29,6 +30,7 @@ from peerdisco.dataset.execution.small_sides import (
 )
 from peerdisco.dataset.execution.spool import Spools
 from peerdisco.dataset.execution.totals import publish_parts
+from peerdisco.dataset.execution.transfers import write_behind
 from peerdisco.dataset.plan.dividing import Divide
 from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, Ranges, SmallSide
 from peerdisco.dataset.plan.programs import Program
@@ -37,6 +39,7 @@ from peerdisco.dataset.plan.totals import Totals
 from peerdisco.dataset.tables.schemas import conformed, empty_table, unify_schemas, visible_schema
 from peerdisco.functions.task import Task
 from peerdisco.spec.reports.counters import DECODED_BYTES, ROWS_DIVIDED
+from peerdisco.spec.running_task import RUNNING
 from peerdisco.spec.shuffle.sides import Divisible
 
 Tables = Iterable[pa.Table]
@@ -64,6 +67,8 @@ class Sender:
         self._finish = finish
         self._layout = layout
         self._spools = spools
+        self.overlaps = layout is None and RUNNING.may_start_threads and interface.has_gpu
+        """Whether a second thread moves the tables; see `transfers.py`."""
         self._rangers: dict[str, Ranger] = {}
         self._undivided: dict[Divide, int] = {}
         """The number of rows that wait for `divide`, by their exchange."""
@@ -124,11 +129,19 @@ class Sender:
             label = self._label(step, is_partitioned)
             pieces = ((label, table) for table in tables)
         has_any = False
-        for label, table in pieces:
-            self._write(step, label, table)
-            has_any = True
-            if self._program.shuffles:
-                add_to_counter(DECODED_BYTES, table.nbytes)
+
+        def count_pieces() -> Iterator[tuple[Exchange, int | None, pa.Table]]:
+            nonlocal has_any
+            for label, table in pieces:
+                has_any = True
+                if self._program.shuffles:
+                    add_to_counter(DECODED_BYTES, table.nbytes)
+                yield step, label, table
+
+        if self.overlaps:
+            write_behind(self._write, count_pieces())
+        else:
+            deque(starmap(self._write, count_pieces()), 0)
         return has_any
 
     def divide(self) -> None:

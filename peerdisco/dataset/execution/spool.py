@@ -45,6 +45,7 @@ class Spools:
         self._room = bytes_max
         self._file: IO[bytes] | None = None
         self._tables: dict[Hashable, list[pa.Table | range]] = {}
+        self._streams: dict[Hashable, Iterator[pa.Table]] = {}
         self.sizes: dict[Hashable, int] = {}
         self.rows: Counter[Hashable] = Counter()
 
@@ -56,6 +57,10 @@ class Spools:
         if size:
             self._tables.setdefault(key, []).append(table if self._room > 0 else self._spill(table))
 
+    def attach(self, key: Hashable, tables: Iterator[pa.Table]) -> None:
+        """Let `read` yield these tables without buffering them. They can be read only once."""
+        self._streams[key] = tables
+
     def _spill(self, table: pa.Table) -> range:
         if self._file is None:
             folder = RUNNING.temporary_folder
@@ -64,6 +69,7 @@ class Spools:
         return range(start, start + self._file.write(serialize_table(table)))
 
     def read(self, key: Hashable) -> Iterator[pa.Table]:
+        yield from self._streams.pop(key, ())
         for entry in self._tables.get(key, ()):
             if isinstance(entry, range):
                 assert self._file is not None

@@ -7,6 +7,7 @@ next exchanges. `evaluation.py` computes the rows, and `sending.py` writes them.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
@@ -14,6 +15,8 @@ from functools import partial
 from itertools import groupby
 from operator import itemgetter
 from typing import Any, cast
+
+import pyarrow as pa
 
 from peerdisco.dataset.execution.evaluation import Evaluation
 from peerdisco.dataset.execution.folders import Layout
@@ -31,6 +34,7 @@ from peerdisco.dataset.execution.sending import Sender, as_part, as_result
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.small_sides import contributed_tables, is_broadcast
 from peerdisco.dataset.execution.spool import Spools
+from peerdisco.dataset.execution.transfers import read_ahead
 from peerdisco.dataset.plan.dividing import Divide
 from peerdisco.dataset.plan.exchanges import LargeSide, Sharing, SmallSide
 from peerdisco.dataset.plan.join_step import Join, JoinOfShare
@@ -181,9 +185,27 @@ class DatasetTask:
             if share[0]:
                 self._omit_unmatched_copies(sides, find_side(label))
             self._run_from(sides, "", evaluation)
+        elif not names and self._sender.overlaps and (entry := self._find_single_entry()):
+            self._stream_from(entry, evaluation)
         elif not names:
             self._run_from(self._receive(share, is_alone), "", evaluation)
         self._sender.divide()
+
+    def _find_single_entry(self) -> Operator | None:
+        """Return the stage's input, if it has only one, and only a parallel step reads it."""
+        entry, *others = self._program.inputs.values()
+        readers = [node for node in self._program.operators if entry in node.inputs]
+        step = entry.step
+        is_divided_here = isinstance(step, Divide) and step.arrival == self._program.number
+        return entry if is_divided_here and not others and len(readers) == 1 else None
+
+    def _stream_from(self, entry: Operator, evaluation: Callable[..., Evaluation]) -> None:
+        """Run a parallel step while its tables are read, instead of buffering them first."""
+        tables = (part.table for part in self._records.arriving())
+        with closing(read_ahead(tables, cast("Divide", entry.step).batch_rows)) as arriving:
+            self._spools.attach(entry, counted := map(_count_taken, arriving))
+            self._run_from([entry], "", evaluation)
+            deque(counted, 0)  # A limit may leave tables unread, and reading verifies the input.
 
     def _omit_unmatched_copies(self, sides: list[Operator], divided: int) -> None:
         for node in self._program.operators:
@@ -246,9 +268,14 @@ class DatasetTask:
             if ends_here or node in self._bypassed:
                 entry_nodes[node] = None
                 for table in tables:
-                    self._spools.add(node, table)
-                    if isinstance(step, Divide):
-                        add_to_counter(ROWS_TAKEN, len(table))
+                    self._spools.add(
+                        node, _count_taken(table) if isinstance(step, Divide) else table
+                    )
             else:
                 self._sender.carry(step, tables)
         return list(entry_nodes)
+
+
+def _count_taken(table: pa.Table) -> pa.Table:
+    add_to_counter(ROWS_TAKEN, len(table))
+    return table

@@ -79,7 +79,8 @@ def recover_marked_nans(frame: Any, names: Iterable[str]) -> dict[str, pa.Array]
 
 def _to_numpy(column: Any) -> Any:
     if types.is_fixed_size_list(column.type) and not column.null_count:
-        inner = _to_numpy(pa.chunked_array([column.combine_chunks().flatten()]))
+        items = [chunk.flatten() for chunk in column.chunks]
+        inner = _to_numpy(pa.chunked_array(items, column.type.value_type))
         return inner.reshape(len(column), column.type.list_size, *inner.shape[1:])
     if types.is_fixed_size_list(column.type):  # The items behind a null would turn all into floats.
         arrays = iter(_to_numpy(without_offsets(column).drop_null()))
@@ -87,7 +88,7 @@ def _to_numpy(column: Any) -> Any:
         return np.fromiter((next(arrays) if valid else None for valid in is_valid), object)
     if (types.is_integer(column.type) and column.null_count) or has_json(column.type):
         return np.fromiter(column.to_pylist(), object, len(column))  # floats would round integers
-    return np.array(column.to_numpy())
+    return np.require(column.to_numpy(), requirements="W")  # Arrow's own memory is read-only.
 
 
 def _to_polars(table: pa.Table) -> Any:

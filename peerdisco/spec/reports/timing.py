@@ -7,11 +7,14 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable
+from contextvars import ContextVar
 
 from peerdisco.spec.running_task import RUNNING
 from peerdisco_common.codec import Message
 
 MICROSECONDS = 1_000_000
+IS_TIMED = ContextVar("is_timed", default=True)
+"""False in a thread that works beside the task's functions, and so enters no phase."""
 
 
 class Timing(Message, frozen=True, array_like=True, gc=False):
@@ -76,11 +79,11 @@ class Phase(enum.IntEnum):
     """Counts as storing for results, and as sorting for the inputs of another stage."""
 
     def __enter__(self) -> None:
-        if (stopwatch := RUNNING.stopwatch) is not None:
+        if (stopwatch := RUNNING.stopwatch) is not None and IS_TIMED.get():
             stopwatch.enter(self)
 
     def __exit__(self, *_: object) -> None:
-        if (stopwatch := RUNNING.stopwatch) is not None:
+        if (stopwatch := RUNNING.stopwatch) is not None and IS_TIMED.get():
             stopwatch.leave(self)
 
 

@@ -1,12 +1,15 @@
-"""A process of a query imports the libraries of its own step, and not those of other steps."""
+"""What the processes of a query with a GPU step import, and how they move its batches."""
 
 import sys
+import threading
 import time
 
 import pytest
 import sortedcontainers
 
 pytest.importorskip("duckdb")
+
+import numpy as np
 
 from peerdisco import connect, from_items, per_process
 from tests.peerdisco.end_to_end.conftest import forked_daemons
@@ -65,3 +68,36 @@ def test_a_job_reports_how_long_its_gpu_has_waited(peer, decoded):
     decoded.map(lambda row: time.sleep(0.01) or row, gpus=1, parallel=True).collect()
     cluster = connect(peer)
     assert "for its input" in cluster.timeline(cluster.jobs().jobs[0].name).waiting
+
+
+class ReusesItsBuffer:
+    def __init__(self):
+        self._vectors = np.zeros((10, 500), "f4")
+
+    def __call__(self, batch):
+        assert threading.current_thread() is threading.main_thread()
+        self._vectors[:] = batch["n"][:, None]
+        batch["n"] *= 2
+        return {"n": batch["n"], "vector": self._vectors}
+
+
+@pytest.fixture
+def numbers(peer):
+    return from_items({"n": list(range(2000))}, tasks=1, peer=peer)
+
+
+ON_GPU = {"rows": 10, "task_rows": 500, "format": "numpy", "gpus": 1, "parallel": True}
+
+
+def test_a_result_is_stored_as_it_was_although_the_next_call_changes_it(numbers):
+    rows = numbers.map_batches(per_process(ReusesItsBuffer), **ON_GPU)
+    found = [(row["n"], row["vector"][-1]) for row in rows.collect()]
+    assert found == [(2 * n, n) for n in range(2000)]
+    assert [row["n"] for row in rows.take(3)] == [0, 2, 4]
+
+
+def test_a_call_may_fail_while_the_next_batch_is_read(numbers):
+    rows = numbers.map_batches(lambda batch: [1 // int(n - 777) for n in batch["n"]], **ON_GPU)
+    with pytest.raises(ZeroDivisionError, match="at row 771"):
+        rows.collect()
+    assert len(list(rows.collect(max_bad_records=1))) == 1999
