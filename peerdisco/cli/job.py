@@ -474,7 +474,7 @@ def stageresults(name: str, stage: str, cluster: Cluster, output: Printer) -> No
 @click.argument("name")
 @client_command
 def fetch_files(name: str, cluster: Cluster, output: Printer) -> None:
-    """Download the files that a job's functions or a run's program have left.
+    """Download the files that a job or a run has left.
 
     The command creates a folder with the job's name, and prints its path.
     """

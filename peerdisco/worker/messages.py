@@ -290,6 +290,9 @@ InterimResponse = Progress | Waiting | SideResultWanted | InputsWanted | ExtentW
 Response = InterimResponse | Completed
 
 
+OUTDATED_STATUS = 213
+"""The exit status of a persistent process that leaves the task it has received to a new process."""
+
 END_OF_JOB = encode("end of job")
 """The frame that tells an idle process to forget its job, because other jobs may follow."""
 

@@ -180,7 +180,6 @@ class Service:
             yield Completed(failed, damaged=damaged, lasts=attempt.persistent is not None)
             return
         finally:
-            self._ended_at = self._clock()
             try:
                 attempt.close()
             except Exception as error:  # a reader may still hold a view of its input
@@ -215,6 +214,7 @@ class Service:
         gpu_idle = int((self._clock() - self._ended_at) * MICROSECONDS) if holds_gpu else 0
 
         def timing() -> Timing:
+            self._ended_at = self._clock()  # The last report of a task marks its end.
             cpu_s, peak_bytes = usage()
             spent = stopwatch.timing(
                 cpu_s - before_s, peak_bytes, is_final=request.assignment.final

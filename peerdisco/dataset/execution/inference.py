@@ -84,6 +84,7 @@ class Bindings:
         findings: Callable[[str], tuple[bytes, ...] | None],
     ) -> None:
         self._engine = engine
+        self._roots = roots
         self._notes = notes
         self._known: dict[Operator, Binding | None] = {}
         for node in walk(*roots):
@@ -108,6 +109,10 @@ class Bindings:
             else:
                 self._known[node] = bind(node, self._engine, self.schema)
         return self._known[node]
+
+    def look_up(self, prefix: str) -> None:
+        """Read the inferred types that are published under a prefix, so that their use is noted."""
+        self.of(next(node for node in walk(*self._roots) if _prefix(node) == prefix))
 
     def substitute(self, node: Operator, step: Step) -> None:
         """Make an operator run another step, which must produce the same columns."""

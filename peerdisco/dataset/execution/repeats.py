@@ -40,7 +40,7 @@ Saved: TypeAlias = bytes | pa.Table | None
 """A call's arguments as they were before the call: pickled, a batch, or None if they are lost."""
 
 FAILURES_MAX = 50
-"""A task is retried once this many of its rows in a row have failed for an unknown reason."""
+"""A task is retried once this many of its rows have failed before any success of its process."""
 TRUSTED_CONTROLS = 1
 """A function that caches its results passes every control, even during an outage. A task therefore
 runs again in another process if it ends after more controls than this, with no new success."""
@@ -123,7 +123,7 @@ class Repeats(Evidence):
             self._first_failure = self._first_failure or self._marks.read(self._block)
         if blame is Blame.UNKNOWN and rows:
             self._failures += 1
-            if self._failures > FAILURES_MAX:
+            if len(self._unproven) >= FAILURES_MAX:
                 blame_process(
                     refuse_to_skip(error, f"{FAILURES_MAX} rows before it have failed too")
                 )

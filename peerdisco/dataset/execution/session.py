@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 
 import duckdb
 
+from peerdisco.dataset.execution.outdating import Uses
 from peerdisco.dataset.sql.engine import Engine, sql_bytes
 from peerdisco.functions.contributions import contributions_version
 from peerdisco.spec.running_task import RUNNING
@@ -27,6 +28,7 @@ class Session:
     def __init__(self) -> None:
         self._version: Hashable = None
         self._limit = 0
+        self.uses = Uses()
         self._made: dict[str, Any] = {}
 
     def __call__(self, memory_bytes: int, reserved_bytes: int = 0) -> Session:

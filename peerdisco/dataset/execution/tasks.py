@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import groupby
@@ -85,6 +85,12 @@ class Process:
         """The operators of the stage that call the user's functions."""
         return [node for node in self.program.operators if isinstance(node.step, Function)]
 
+    @property
+    def _may_be_early(self) -> bool:
+        """Whether the stage's functions may run before the earlier stages have ended."""
+        steps = [cast("Function", node.step) for node in self.peerdisco_callers]
+        return bool(self.program.number and steps) and all(step.parallel for step in steps)
+
     def peerdisco_trait(self, described: set[int]) -> object:
         """Return the parts of the stage that must be unchanged for `resume` to reuse earlier tasks.
 
@@ -112,8 +118,10 @@ class Process:
 
     def peerdisco_warm_up(self, interface: Any) -> None:
         """Load the stage's models before its first rows exist."""
-        self.session(interface.memory_bytes, interface.grown_bytes)
-        with suppress(Exception):  # A task with rows reports the error, if there are any rows.
+        session = self.session(interface.memory_bytes, interface.grown_bytes)
+        bindings = Bindings(session.engine, self.program.graph, job_notes, findings)
+        # A task with rows reports a model's error, if there are any rows.
+        with session.uses.checking(bindings), suppress(Exception):
             for node in self.peerdisco_callers:
                 resolve_per_process(cast("Function", node.step).function)
 
@@ -127,7 +135,10 @@ class Process:
         bindings = Bindings(session.engine, self.program.graph, notes, findings)
         evaluation = partial(Evaluation, bindings, session)
         name = next(iter(records.source_files.names), "")
-        with closing(Spools(int(interface.buffer_bytes * SPOOL_FRACTION))) as spools:
+        with (
+            session.uses.checking(bindings) if self._may_be_early else nullcontext(),
+            closing(Spools(int(interface.buffer_bytes * SPOOL_FRACTION))) as spools,
+        ):
             sender = Sender(self.program, interface, session, spools, finish, self.layout)
             if is_whole_query or name.startswith(HAND_OVER):
                 rounds = Rounds(self.program, records, sender, spools)
@@ -201,7 +212,7 @@ class DatasetTask:
 
     def _stream_from(self, entry: Operator, evaluation: Callable[..., Evaluation]) -> None:
         """Run a parallel step while its tables are read, instead of buffering them first."""
-        tables = (part.table for part in self._records.arriving())
+        tables = (part.table for part in self._records.arriving() if len(part))
         with closing(read_ahead(tables, cast("Divide", entry.step).batch_rows)) as arriving:
             self._spools.attach(entry, counted := map(_count_taken, arriving))
             self._run_from([entry], "", evaluation)

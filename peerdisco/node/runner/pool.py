@@ -29,6 +29,7 @@ from peerdisco.spec.calls.call_limits import CallRequest
 from peerdisco.spec.reports.run_logs import STOP_GRACE_S
 from peerdisco.spec.resources import Variables
 from peerdisco.worker.messages import (
+    OUTDATED_STATUS,
     Completed,
     ExtentWanted,
     InputsWanted,
@@ -569,7 +570,10 @@ class WorkerPool:
             raise WorkerLost(f"the worker process sent an invalid response: {error}") from error
         except TimeoutError:
             raise WorkerLost(f"the task exceeded its time limit of {timeout_s:g} s") from None
-        raise worker.eviction or await self._explain_exit(process)
+        lost = worker.eviction or await self._explain_exit(process)
+        if lost.is_crash and worker.is_persistent and await process.wait() == OUTDATED_STATUS:
+            return None
+        raise lost
 
     async def _explain_exit(self, process: Process) -> WorkerLost:
         """Wait for a process that stopped in mid-task, and return an error that explains why."""

@@ -95,7 +95,7 @@ def test_a_warning_advises_options_of_sql(run):
         "with recursive r as (select 1 n union select n from r) from r",
         "select unnest({x: 1, y: 2})",
         "from read_csv('orders.csv', ignore_errors=true)",
-        "from 'days.csv'",
+        "from 'days.csv' order by day",
     ],
 )
 def test_advice_does_not_mention_python_arguments(text):

@@ -210,8 +210,14 @@ def test_rows_that_fail_before_the_first_success_are_not_blamed_for_an_outage(li
         rows.limit(limit).collect(**OPTIONS)
 
 
-def test_a_cache_hides_no_long_outage():
+def test_many_bad_rows_in_a_row_are_skipped_if_the_function_still_works():
     function = failing(dict.fromkeys(range(1, FAILURES_MAX + 2), RuntimeError))
+    rows = from_items(range(FAILURES_MAX + 3), tasks=1).map(function, parallel=True, task_rows=100)
+    assert len(list(rows.collect(**OPTIONS))) == 2
+
+
+def test_a_process_without_a_success_gives_up_a_long_task():
+    function = failing(dict.fromkeys(range(FAILURES_MAX + 1), RuntimeError))
     with pytest.raises(RuntimeError, match="rows before it have failed too"):
         run("map", function, rows=FAILURES_MAX + 2, parallel=True, task_rows=100)
 

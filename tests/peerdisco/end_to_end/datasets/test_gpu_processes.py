@@ -101,3 +101,10 @@ def test_a_call_may_fail_while_the_next_batch_is_read(numbers):
     with pytest.raises(ZeroDivisionError, match="at row 771"):
         rows.collect()
     assert len(list(rows.collect(max_bad_records=1))) == 1999
+
+
+def test_a_task_before_a_gpu_step_may_have_no_rows(peer):
+    rows = from_items({"n": [0, 1, 2]}, tasks=3, peer=peer).filter("n = 1")
+    assert list(rows.map_batches(lambda batch: batch, gpus=1, parallel=True).collect()) == [
+        {"n": 1}
+    ]

@@ -220,3 +220,34 @@ def test_a_task_that_has_gathered_batches_can_be_debugged(peer, calls, tmp_path)
 def test_a_step_without_rows_ignores_a_model_that_cannot_load(numbers):
     broken = per_process(Path("missing").read_text)
     assert numbers.filter("n < 0").map_batches(broken, schema={"n": int}, **ON_GPU).count() == 0
+
+
+class RemembersItsStart:
+    def __init__(self):
+        self._note = get("note")
+        self._columns = None
+
+    def __call__(self, rows):
+        self._columns = self._columns or " ".join(rows[0])
+        return [{"seen": f"{self._columns}, {self._note}"}]
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("options", [TYPED, ON_GPU])
+@pytest.mark.parametrize(("change", "seen"), [("column", "n late, None"), ("note", "n, b'late'")])
+def test_a_model_forgets_what_it_has_seen_too_early(numbers, calls, options, change, seen):
+    def decode(row):
+        if row["n"] == LAST:
+            wait_until(calls.read, "a call of the next step")
+            if change == "column":
+                return row | {"late": 1}
+            put("note", b"late")
+        return row
+
+    def call(rows):
+        calls.add(rows[0]["n"])
+        return model(rows)
+
+    model = per_process(RemembersItsStart)
+    rows = numbers.map(decode, parallel=True).map_batches(call, **options).collect()
+    assert [row["seen"] for row in rows] == [seen] * ROWS
