@@ -9,7 +9,7 @@ import click
 
 from peerdisco.cli.output import client_command, warnings_printed
 from peerdisco.cli.run import program_flags, program_options
-from peerdisco.client.errors import NotFound
+from peerdisco.client.errors import BadJob, NotFound
 from peerdisco.spec.reports import run_logs
 from peerdisco_common.units import duration, span
 
@@ -273,6 +273,53 @@ def roll_back_schedule(name: str, cluster: Cluster, output: Printer) -> None:
     view = cluster.schedules.rollback(name)
     text = f"The schedule {name} now runs version {view.version}: {view.command}"
     output.value(view, f"{text}\n{_describe_next(view)}{_describe_active(view)}")
+
+
+@schedule.command("relock")
+@click.argument("name", required=False)
+@click.option(
+    "--python",
+    metavar="VERSION",
+    help="The Python version to resolve for, such as 3.14.  [default: the nodes' newest]",
+)
+@click.option(
+    "--package",
+    "packages",
+    multiple=True,
+    metavar="REQUIREMENT",
+    help="Use this requirement instead of the package's locked version. May be repeated.",
+)
+@click.option("--without", multiple=True, metavar="PACKAGE", help="Leave out a locked package.")
+@click.option(
+    "--wheels",
+    type=click.Path(exists=True, file_okay=False, resolve_path=True),
+    help="Take the packages from this folder instead of an index, and store them in the cluster.",
+)
+@client_command
+def relock_schedules(
+    name: str | None,
+    python: str | None,
+    packages: tuple[str, ...],
+    without: tuple[str, ...],
+    wheels: str | None,
+    cluster: Cluster,
+    output: Printer,
+) -> None:
+    """Resolve a schedule's packages again, for a later Python.
+
+    The packages keep their versions, and the program's original files are not needed. Without
+    NAME, this changes every schedule whose packages were resolved for an earlier Python.
+    """
+    from peerdisco.client.packages.relocking import Changes, relock
+
+    if name is None and (packages or without):
+        raise click.UsageError("--package and --without need the NAME of a schedule")
+    with warnings_printed():
+        outcomes = relock(cluster, name, python, Changes(packages, without, wheels))
+    lines = [outcome.describe() for outcome in outcomes if not outcome.problem]
+    output.value(outcomes, "\n".join(lines) or "No schedule was changed.")
+    if problems := [outcome.describe() for outcome in outcomes if outcome.problem]:
+        raise BadJob("\n".join(problems))
 
 
 @schedule.command("rm")

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from peerdisco.client.errors import BadJob
+from peerdisco.jobpack import PYTHON
 from peerdisco.messages import Library
 from peerdisco.program.distributions import stamp_of
 from peerdisco.spec.option_checks import SAME, SCRIPT
@@ -29,7 +30,8 @@ class Request(NamedTuple):
             credentials.
         wheels: The option `wheels`; a folder is an absolute path.
         libraries: For `packages="same"`, the libraries that the job imports.
-        nodes_have_python: Whether some nodes run this Python, and so have what workers need.
+        nodes_have_python: Whether some nodes run `python`, and so have what workers need.
+        python: The minor version for which the packages are resolved.
     """
 
     text: str
@@ -38,6 +40,7 @@ class Request(NamedTuple):
     file: str = ""
     libraries: tuple[Library, ...] = ()
     nodes_have_python: bool = False
+    python: str = PYTHON
 
     def __repr__(self) -> str:
         return "<Request>"  # hides credentials from debuggers and error reporters

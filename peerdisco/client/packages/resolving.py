@@ -26,7 +26,6 @@ from peerdisco.client.packages.platforms import Platform, platforms_to_serve
 from peerdisco.client.packages.requests import Request
 from peerdisco.client.packages.tools import ToolError, Tools
 from peerdisco.client.packages.wheels import Pin, Wheels, describe_wheel
-from peerdisco.jobpack import PYTHON
 from peerdisco.messages import Environment
 from peerdisco.program.minimum_versions import WORKERS_NEED
 
@@ -64,7 +63,7 @@ def resolve_request(request: Request, announced: Sequence[str]) -> Resolution:
             }
             unasked = tuple(sorted(chosen.keys() - asked))
             environment = Environment(
-                PYTHON, _format_lock(pins), sent, wheels.is_complete, "", unasked
+                request.python, _format_lock(pins), sent, wheels.is_complete, "", unasked
             )
             modules = tuple(
                 Provided(module, name, wheels.projects.get(name, ""))
@@ -139,7 +138,7 @@ def _run_compile(
         return []
     (scratch / "excluded.txt").write_text(OURS, "utf-8")
     words = ["pip", "compile", "-", *inputs.files, "--format", "pylock.toml", "--no-header"]
-    words += ["--python-version", PYTHON, *(platform.options or ())]
+    words += ["--python-version", request.python, *(platform.options or ())]
     words += ["--excludes", f"{scratch}/excluded.txt", *without_ours_in_builds(scratch)]
     # Without `--upgrade`, uv caches a project's requirements until its pyproject.toml changes, even
     # if another file has them. `--refresh` would do too, but is refused if uv is set to be offline.
@@ -165,8 +164,8 @@ def _run_compile(
                 if package["name"] != OURS
             ]
     raise BadJob(
-        f"cannot resolve the job's packages for Python {PYTHON} on {platform}. Nothing was "
-        f"submitted. uv says:\n{reason}{_advice(request, reason)}"
+        f"cannot resolve the job's packages for Python {request.python} on {platform}. Nothing "
+        f"was submitted. uv says:\n{reason}{_advice(request, reason)}"
     )
 
 

@@ -23,7 +23,6 @@ from peerdisco.client.packages.inputs import Inputs, local_path, without_ours_in
 from peerdisco.client.packages.platforms import Platform
 from peerdisco.client.packages.requests import Request
 from peerdisco.client.packages.tools import ToolError, Tools
-from peerdisco.jobpack import PYTHON
 from peerdisco.messages import Wheel
 from peerdisco_common.urls import BLOB
 
@@ -61,6 +60,7 @@ class Wheels:
 
     def __init__(self, request: Request, inputs: Inputs, tools: Tools, scratch: Path) -> None:
         self._tools, self._scratch, self._allowed = tools, scratch, inputs.hashes
+        self._python = request.python
         is_automatic = request.wheels is None
         self.is_complete = bool(request.wheels) or (
             is_automatic
@@ -95,10 +95,10 @@ class Wheels:
             }
             if not digests:
                 raise ToolError(
-                    f"no file of {name} {package.get('version', '')} for Python {PYTHON} on "
-                    f"{platform} has one of the hashes that were asked for. Lock the package for "
-                    "that platform too. If you already have, the files in the index have changed "
-                    "since it was locked"
+                    f"no file of {name} {package.get('version', '')} for Python {self._python} "
+                    f"on {platform} has one of the hashes that were asked for. Lock the package "
+                    "for that platform too. If you already have, the files in the index have "
+                    "changed since it was locked"
                 )
         digest = min(
             digests,
@@ -145,7 +145,7 @@ class Wheels:
         wheel = self._built[key]
         self.projects[package["name"]] = local_path(package.get("directory", {}))
         if not wheel.name.endswith(FOR_ALL):
-            words = ("pip", "compile", "-", "--no-deps", "--python-version", PYTHON)
+            words = ("pip", "compile", "-", "--no-deps", "--python-version", self._python)
             try:
                 self._tools.uv(
                     *words,

@@ -26,7 +26,7 @@ from peerdisco.host.environments.own_libraries import copy_missing, libraries_of
 from peerdisco.host.environments.programs import ProgramResult, redact, run_program
 from peerdisco.host.processes.leftovers import process_marker
 from peerdisco.host.processes.variables import worker_variables
-from peerdisco.jobpack import PYTHON
+from peerdisco.jobpack import PYTHON, explain_retired, is_retired
 from peerdisco.machine import NoEnvironment, OnProgress, ReadBlob
 from peerdisco.messages import Environment, Wheel
 from peerdisco.program.minimum_versions import find_outdated
@@ -83,10 +83,12 @@ class EnvironmentFacts(msgspec.Struct, frozen=True):
 def environment_name(environment: Environment) -> str:
     """Return the name of an environment's folder: its Python version and a hash of its packages.
 
-    Raises NoEnvironment if the Python version is malformed.
+    Raises NoEnvironment if the Python version is malformed or too old.
     """
     if not _MINOR.fullmatch(environment.python):
         raise NoEnvironment(f"invalid Python version {environment.python!r:.40}: expected 3.N")
+    if is_retired(environment.python):
+        raise NoEnvironment(explain_retired(environment.python))
     content = environment.lock + " ".join(environment.unasked)
     return f"{environment.python}-{hashlib.sha256(content.encode()).hexdigest()[:32]}"
 
@@ -175,7 +177,8 @@ class EnvironmentBuild:
         raise NoEnvironment(
             f"Python {minor} is not installed, and uv cannot download it. Install it (not a "
             f"free-threaded build) so that python{minor} is on the node's PATH, or set "
-            f"UV_PYTHON_INSTALL_MIRROR for the node. uv said:\n{result.error_text}"
+            f"UV_PYTHON_INSTALL_MIRROR for the node. To move a schedule to the nodes' Python, run "
+            f"`peerdisco schedule relock`. uv said:\n{result.error_text}"
         )
 
     async def _create_venv(self, interpreter: str) -> None:

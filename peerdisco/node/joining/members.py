@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from peerdisco.messages import Capacity
+from peerdisco.jobpack import python_order, runs_on
+from peerdisco.messages import Capacity, JobSpec
 from peerdisco.node.status.facts import FACTS_KEY, facts_of, has_vanished, is_permanent
 from peerdisco.node.status.faults import is_hung
 from peerdisco.node.status.outdated import is_outdated
@@ -101,16 +102,18 @@ class ClusterMembers(UsableMembers):
         """
         return self._layout().group_size
 
-    def unfit(self, python: str) -> list[str]:
-        """Return the IDs of the live nodes whose Python version differs from `python`.
+    def unfit(self, spec: JobSpec) -> list[str]:
+        """Return the IDs of the live nodes whose Python version must not run a job.
 
-        If every node runs a different version, the list is empty, because some node must then
-        receive the job and report why it cannot run. A node of unknown version is never listed.
+        A run could use several versions. It uses the oldest, so that it restarts on the same
+        version while the nodes are being upgraded. A node of unknown version is never listed.
         """
-        alive = self.alive()
-        versions = {node: _find_python(self._membership.member(node)) for node in alive}
-        unfit = [node for node in alive if versions[node] not in ("", python)]
-        return unfit if len(unfit) < len(alive) else []
+        facts = {
+            node: facts_of(self._membership.metadata_of(node, FACTS_KEY)) for node in self.alive()
+        }
+        fitting = (own.python for own in facts.values() if own.slots and runs_on(spec, own.python))
+        python = min(fitting, key=python_order, default=spec.python)
+        return [node for node, own in facts.items() if own.python not in ("", python)]
 
     def capacities(self) -> dict[str, Capacity]:
         """Return the resources that each recently live node has announced for tasks."""
@@ -193,10 +196,6 @@ def _collect_facts(members: Iterable[Member]) -> dict[str, bytes]:
     """Return the encoded `NodeFacts` (static properties) that members announced, by node ID."""
     announced = {member.id: member.metadata.get(FACTS_KEY) for member in members}
     return {node: facts for node, facts in announced.items() if facts}
-
-
-def _find_python(member: Member | None) -> str:
-    return "" if member is None else facts_of(member.metadata.get(FACTS_KEY)).python
 
 
 def list_successors(membership: Membership, me: str, count: int) -> list[str]:

@@ -87,7 +87,8 @@ class HazardCheck:
             self._pythons = pythons
             self._is_runnable = {}
             self._due_at = -math.inf
-        if now < self._due_at and self._announced == Hazards():
+        has_new_pack = not self._scheduler.active_packs <= self._is_runnable.keys()
+        if now < self._due_at and self._announced == Hazards() and not has_new_pack:
             return
         secrets = [secret.name for secret in await self._secrets.list() if not secret.readable]
         # The secrets are reported even if a program cannot be read.
@@ -116,12 +117,13 @@ class HazardCheck:
         ports = self._scheduler.ports
         data = await ports.blobs.read(pack, limit_bytes=jobpack.PACK_BYTES_MAX)
         try:
-            spec = await ports.read_spec(data)
-        except jobpack.BadPack as error:
-            # Any other defect is reported with its own message when the run fails to start.
-            return not isinstance(error, jobpack.PythonMismatch)
+            spec = jobpack.without_retired_interpreter(jobpack.parse(data, python=None).spec)
+        except jobpack.BadPack:
+            return True  # Such a defect is reported with its own message when a run fails to start.
+        if spec.environment is not None:
+            return not jobpack.is_retired(spec.environment.python)
         # If no node has slots, the workers may be started only for the night.
-        return spec.environment is not None or not self._pythons or spec.python in self._pythons
+        return any(jobpack.runs_on(spec, python) for python in self._pythons or [jobpack.PYTHON])
 
     def _publish(self, hazards: Hazards) -> None:
         if hazards != self._announced:

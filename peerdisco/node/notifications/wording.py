@@ -46,7 +46,10 @@ _SENTENCES: dict[str, tuple[str, str]] = {
     ),
     Event.PROGRAM_UNRUNNABLE: (
         "No node has the Python version that these schedules need",
-        "Store their programs again with `peerdisco schedule add --replace`.",
+        (
+            "If they have packages, run `peerdisco schedule relock`. Otherwise, upgrade the nodes' "
+            "Python, or store the programs again with `peerdisco schedule add --replace`."
+        ),
     ),
     Event.CLUSTER_SPLIT: (
         "The cluster has split, and these nodes continue as a separate cluster",

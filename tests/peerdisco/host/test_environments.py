@@ -161,7 +161,7 @@ async def test_workers_see_the_environment_and_peerdisco_alone(node, tiny, tmp_p
 
 @pytest.mark.slow
 async def test_another_python_has_the_compiled_module_too(node, wheels):
-    wheels.add_python(minor := "3.12" if PYTHON == "3.13" else "3.13")
+    wheels.add_python(minor := "3.14" if PYTHON == "3.15" else "3.15")
     environment = wheels.environment(python=minor)
     async with node.running():
         assert (await node.use(environment)).python.startswith(f"{minor}.")

@@ -251,11 +251,20 @@ async def test_a_node_finds_the_libraries_that_a_new_worker_could_import(tmp_pat
 
 @pytest.mark.quick
 async def test_another_python_is_refused_unless_the_job_has_an_environment():
-    spec = jobpack.JobSpec("a", "", STAGES, (), 0, "3.9")
+    spec = jobpack.JobSpec("a", "", STAGES, (), 0, "3.99")
     with pytest.raises(jobpack.PythonMismatch, match='packages="same"'):
         await jobpack.read_spec(jobpack.build(spec, {}))
-    spec = jobpack.JobSpec("a", "", STAGES, (), 0, "3.9", environment=Environment("3.9", ""))
-    assert "3.9" == (await jobpack.read_spec(jobpack.build(spec, {}))).python
+    spec = jobpack.JobSpec("a", "", STAGES, (), 0, "3.99", environment=Environment("3.99", ""))
+    assert "3.99" == (await jobpack.read_spec(jobpack.build(spec, {}))).python
+
+
+@pytest.mark.quick
+async def test_an_unsupported_python_is_refused_once_the_last_node_with_it_is_gone():
+    spec = jobpack.JobSpec("a", "", STAGES, (), 0, "3.13", environment=Environment("3.13", ""))
+    pack = jobpack.build(spec, {})
+    assert "3.13" == (await jobpack.read_spec(pack, lambda: ["3.11", "3.14"])).python
+    with pytest.raises(jobpack.RetiredPython, match=r"Submit it with Python 3\.14 or later"):
+        await jobpack.read_spec(pack, lambda: ["3.14"])
 
 
 @pytest.mark.quick

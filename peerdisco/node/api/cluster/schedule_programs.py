@@ -34,7 +34,7 @@ class SchedulePrograms:
         """
         data = await self._ports.blobs.read(pack, limit_bytes=jobpack.PACK_BYTES_MAX)
         try:
-            spec = await self._ports.read_spec(data)
+            spec = await self._read_spec(data, is_paused=is_paused)
             # A restored schedule is paused, and backups do not contain its secrets.
             if self._ports.admit is not None and not is_paused:
                 await self._ports.admit(spec)
@@ -46,6 +46,16 @@ class SchedulePrograms:
                 "job"
             )
         return spec
+
+    async def _read_spec(self, data: bytes, *, is_paused: bool) -> JobSpec:
+        try:
+            return await self._ports.read_spec(data)
+        except jobpack.RetiredPython:
+            spec = jobpack.without_retired_interpreter(jobpack.parse(data, python=None).spec)
+            # A schedule must be restored before its packages can be resolved again.
+            if spec.environment and not is_paused:
+                raise
+            return spec
 
     async def store(self, schedule: str, pack: str, spec: JobSpec) -> str:
         """Store a schedule's serialized job and Python wheels in a new tag.

@@ -654,14 +654,13 @@ class Coordinator:
             return
         core.readiness.is_changed = False
         members = self._ports.members
-        # A job with its own environment does not use the node's Python.
-        python = core.spec.python if core.spec.environment is None else ""
         self._eligibility = evaluate_eligibility(
             alive,
             members.wires(),
             job_wire=core.draft.wire,
             own_wire=self._config.wire,
-            other_python=members.unfit(python) if python else (),
+            # A job with its own environment does not use the node's Python.
+            other_python=() if core.spec.environment else members.unfit(core.spec),
             paused=members.paused(),
             spec=core.spec,
             capacities=members.capacities,

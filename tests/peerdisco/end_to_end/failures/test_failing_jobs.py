@@ -129,11 +129,11 @@ def test_a_job_of_another_python_version_is_refused_before_unpickling(cluster):
         stages=(StageSpec("map", Grouping.SPLIT),),
         inputs=(("raw://x",),),
         partitions=1,
-        python="3.9",
+        python="3.99",
         submitted_at=0.0,
         save_results=False,
     )
-    with pytest.raises(Refused, match=r"created with Python 3\.9, but this node runs Python 3\."):
+    with pytest.raises(Refused, match=r"created with Python 3\.99, but this node runs Python 3\."):
         cluster.submit(jobpack.build(spec, {"map": words}))
     with pytest.raises(NotFound):
         cluster.job("foreign@1:2:3")

@@ -20,7 +20,7 @@ from tests.package_index import PASSWORD, USER, private_index
 from tests.peerdisco.end_to_end.conftest import forked_daemons
 from tests.wheels import build_wheel, find_python, write_project
 
-OTHER = "3.12" if jobpack.PYTHON == "3.13" else "3.13"
+OTHER = "3.14" if jobpack.PYTHON == "3.15" else "3.15"
 
 
 @pytest.fixture(scope="module")

@@ -55,7 +55,8 @@ class Members(UsableMembers):
     def group_size(self):
         return 3
 
-    def unfit(self, python):
+    def unfit(self, spec):
+        python = spec.python
         return [node for node in self.alive() if self.world.pythons.get(node, python) != python]
 
     def capacities(self):

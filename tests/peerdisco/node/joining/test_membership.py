@@ -13,6 +13,7 @@ from typing import Any, cast
 import pytest
 from msgspec.structs import replace
 
+from peerdisco.messages import JobSpec, RunInfo
 from peerdisco.node.joining import seed_joiner as subject
 from peerdisco.node.joining.members import ClusterMembers
 from peerdisco.node.status.facts import FACTS_KEY, NodeFacts
@@ -89,9 +90,10 @@ async def test_a_job_runs_on_nodes_with_its_python_version() -> None:
     membership = Membership(
         ME, 1, ("10.0.0.1", 8990), Silence(), unreachable, GossipConfig(), random.Random(1)
     )
-    pythons = {A: "3.11", B: "3.13"}
+    pythons = {A: "3.14", B: "3.15"}
     facts = {
-        node: encode_own(NodeFacts(python=python, wire=(1, 99))) for node, python in pythons.items()
+        node: encode_own(NodeFacts(python=python, slots=1, wire=(1, 99)))
+        for node, python in pythons.items()
     }
     rows = [
         Row(node, 1, 0, MemberState.ALIVE, "10.0.0.2", 8990, metadata=(Entry(FACTS_KEY, 1, value),))
@@ -99,10 +101,14 @@ async def test_a_job_runs_on_nodes_with_its_python_version() -> None:
     ]
     await membership.serve_exchange(A, encode(MemberList(A, tuple(rows))))
     members = ClusterMembers(membership, Layout)
-    assert members.unfit("3.11") == [B], "who has not told its own may be fit"
+    job = JobSpec("j", "me", (), (), 0, "3.14")
+    assert members.unfit(job) == [B], "who has not told its own may be fit"
     membership.set_metadata(FACTS_KEY, facts[B])
-    assert members.unfit("3.11") == [B, ME]
-    assert members.unfit("3.12") == []
+    assert members.unfit(job) == [B, ME]
+    assert members.unfit(replace(job, python="3.9")) == [A, B, ME]
+    run = replace(job, run=RunInfo("load.py"))
+    assert members.unfit(replace(run, python="3.9")) == [B, ME], "the oldest that can run it"
+    assert members.unfit(replace(run, python="3.15")) == [A]
 
 
 async def test_coordinators_are_notified_of_membership_and_not_of_load() -> None:

@@ -199,7 +199,7 @@ def test_status_names_secrets_and_programs_that_will_fail(cluster, nodes, run, t
     cluster.schedules.add("load", tmp_path / "empty.py", cron="0 0 29 2 *")
     cluster.secrets.set("SHOP", "value")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(jobpack, "PYTHON", "3.99")
+        patch.setattr(jobpack, "PYTHON", "3.9")
         patch.setattr("peerdisco.node.node.facts_of_workers", lambda members: [])
         for node in nodes:
             patch.setattr(node.node._secrets, "_cipher", AESGCM(bytes(32)))
@@ -222,13 +222,14 @@ def test_only_the_pythons_of_workers_make_a_program_unrunnable(
         )
         return bool(announced)
 
-    def refuse(_spec):
+    def refuse(_data, python):
         raise jobpack.BadPack("another defect")
 
     (tmp_path / "empty.py").touch()
     cluster.schedules.add("load", tmp_path / "empty.py", cron="0 0 29 2 *")
-    assert is_reported("3.99")
-    assert not is_reported("3.99", jobpack.PYTHON)
+    assert is_reported("3.9")
+    assert not is_reported("3.9", jobpack.PYTHON)
+    assert not is_reported("3.99")
     assert not is_reported()
-    monkeypatch.setattr(jobpack, "check_new", refuse)
-    assert not is_reported(jobpack.PYTHON)
+    monkeypatch.setattr(jobpack, "parse", refuse)
+    assert not is_reported("3.9")
