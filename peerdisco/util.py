@@ -13,6 +13,7 @@ from operator import itemgetter
 from typing import IO, Any, TypeVar
 
 from peerdisco.dataflow.earlier_keys import EarlierKeys
+from peerdisco.program.hints import signature
 
 K = TypeVar("K", bound=Hashable)
 T = TypeVar("T")
@@ -150,7 +151,7 @@ argcount = argument_count
 
 def _positional(function: Callable[..., Any]) -> list[inspect.Parameter]:
     try:
-        parameters = inspect.signature(function).parameters.values()
+        parameters = signature(function).parameters.values()
     except ValueError as error:
         raise TypeError(f"cannot call {function!r}: {error}") from error
     positional = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)

@@ -28,6 +28,7 @@ from peerdisco.client.webhook import Webhook
 from peerdisco.node.api.openapi.document import build_document
 from peerdisco.node.api.openapi.schemas import Json
 from peerdisco.node.startup.settings import describe_settings
+from peerdisco.program.hints import signature
 from peerdisco.spec.job_options import OPTIONS, Option, Source
 from peerdisco.spec.running_task import TaskFacts
 
@@ -317,7 +318,7 @@ def _signature(name: str, function: Callable[..., Any]) -> str:
     """Without annotations, most of which are aliases that a reader cannot look up here."""
     parameters = [
         one.replace(annotation=one.empty, default=_shown(one.default))
-        for one in inspect.signature(function).parameters.values()
+        for one in signature(function).parameters.values()
         if one.name != "self" and not one.name.startswith("_")
     ]
     parts = str(inspect.Signature(parameters))[1:-1]

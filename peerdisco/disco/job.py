@@ -6,7 +6,6 @@ import re
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from inspect import signature
 from types import FunctionType, MappingProxyType
 from typing import Any, Self, cast
 
@@ -34,6 +33,7 @@ from peerdisco.disco.worker import simple
 from peerdisco.disco.worker.arguments import ELSEWHERE, WITHOUT_EFFECT, adapted, up_to_stage
 from peerdisco.disco.worker.classic import worker as classic
 from peerdisco.disco.worker.stages import as_pipeline, overridden, own_items
+from peerdisco.program.hints import signature
 from peerdisco.spec.job_options import FUNCTION_OPTIONS, NATIVE_ATTRIBUTES, OPTIONS
 from peerdisco_common.rest.jobs import JobState, JobView
 from peerdisco_common.urls import CLEANED_TAG, RESULTS_TAG, tag_url

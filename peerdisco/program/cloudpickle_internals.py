@@ -7,6 +7,7 @@ therefore rejects a cloudpickle that lacks any. Importing this module does not i
 from __future__ import annotations
 
 from collections.abc import Callable, MutableMapping
+from dataclasses import dataclass
 from functools import cache
 from importlib import import_module
 from types import ModuleType
@@ -20,7 +21,11 @@ MAKE_FUNCTION = "_make_function"
 FILL_FUNCTION = "_function_setstate"
 MAKE_CLASS = "_make_skeleton_class"
 MAKE_ENUM = "_make_skeleton_enum"
-MAKE_TYPE_VARIABLE = "_make_typevar"
+GET_ID = "_get_or_create_tracker_id"
+TRACK = "_lookup_class_or_track"
+"""The cloudpickle function that returns the object with a known id, or else its last argument."""
+IS_BY_NAME = "_should_pickle_by_reference"
+FIND_SUBMODULES = "_find_imported_submodules"
 FILL_CLASS = "_class_setstate"
 MAKE_MODULE = "dynamic_subimport"
 IMPORT_MODULE = "subimport"
@@ -34,8 +39,8 @@ SUBMODULES = "_cloudpickle_submodules"
 _CLASSES = "_DYNAMIC_CLASS_TRACKER_BY_ID"
 _IDS = "_DYNAMIC_CLASS_TRACKER_BY_CLASS"
 _ALL = (
-    *(MAKE_FUNCTION, FILL_FUNCTION, *MAKE_TYPES, MAKE_TYPE_VARIABLE, FILL_CLASS, MAKE_MODULE),
-    *(IMPORT_MODULE, FIND_BUILTIN_TYPE, _CLASSES, _IDS),
+    *(MAKE_FUNCTION, FILL_FUNCTION, *MAKE_TYPES, GET_ID, TRACK, FILL_CLASS, MAKE_MODULE),
+    *(IMPORT_MODULE, FIND_BUILTIN_TYPE, FIND_SUBMODULES, IS_BY_NAME, _CLASSES, _IDS),
 )
 
 
@@ -70,3 +75,19 @@ def class_ids() -> MutableMapping[type, str]:
     """Return cloudpickle's mapping from classes that were pickled by value to their ids."""
     ids_by_class: MutableMapping[type, str] = getattr(load(), _IDS)
     return ids_by_class
+
+
+@dataclass(frozen=True, slots=True)
+class CallOnLoad:
+    """An object that is unpickled as the result of calling `function(*arguments)`."""
+
+    function: Callable[..., Any]
+    arguments: tuple[Any, ...]
+
+    def __reduce__(self) -> tuple[Callable[..., Any], tuple[Any, ...]]:
+        return self.function, self.arguments
+
+
+def own_module(name: str) -> CallOnLoad:
+    """Return an object that a task unpickles as the user's module, and others as an empty one."""
+    return CallOnLoad(function(MAKE_MODULE), (name, {}))

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import io
 import re
-from collections.abc import Callable
 from enum import Enum, EnumType
 from enum import member as as_member
 from typing import Any
 
-import cloudpickle
+from peerdisco.program import type_pickling
+from peerdisco.program.type_pickling import by_value
 
 INTERNAL = re.compile(r"_[^_].*_")
 """Matches the `_sunder_` names, which the `enum` module reserves."""
@@ -50,17 +50,6 @@ def add_constructor(kind: Any, members: dict[str, Any]) -> None:
     members |= {"__new__": _new, "__init__": _init}
 
 
-def by_value(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Decorate a function so that it is pickled by value, because older nodes may lack it.
-
-    A nested function is also pickled by value, but it would be a new object in each pickle, so the
-    class that uses it would appear to have changed. The code, variable names and docstring of a
-    decorated function become part of pickles and hashes, so do not edit them needlessly.
-    """
-    function.__qualname__ = f"<locals>.{function.__name__}"
-    return function
-
-
 @by_value
 def _new(cls: type, value: object, base: Any, arguments: tuple[Any, ...]) -> Any:
     member = base.__new__(cls, *arguments)
@@ -87,11 +76,11 @@ def set_attributes(kind: Any, attributes: dict[tuple[str, str], Any]) -> None:
             vars(members[name])[key] = value
 
 
-class Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # it has no types
+class Pickler(type_pickling.Pickler):
     """A cloudpickle pickler that keeps all members of an Enum, including aliases."""
 
     def reducer_override(self, value: Any) -> Any:
-        reduced = cloudpickle.Pickler.reducer_override(self, value)
+        reduced = super().reducer_override(value)
         if reduced is not NotImplemented and isinstance(value, EnumType):
             add_members(value, reduced)  # type: ignore[arg-type]  # it is an Enum
         return reduced

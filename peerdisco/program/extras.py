@@ -4,7 +4,7 @@ The functions need these objects, but do not refer to them directly.
 
 The extras are:
 
-- classes that are named only in string type hints,
+- types that are named only in string type hints,
 - modules that the functions import when they run,
 - subclasses that the functions look up with `__subclasses__()`, and
 - functions that the program has registered with a library's `singledispatch` function.
@@ -15,19 +15,21 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from graphlib import TopologicalSorter
-from itertools import pairwise
+from itertools import pairwise, product
 from operator import call
-from types import ModuleType
+from types import GenericAlias, ModuleType
 from typing import Any, TypeVar
 
 from peerdisco.program import cloudpickle_internals as internals
-from peerdisco.program.bytecode import code_names
-from peerdisco.program.modules import imported_modules, own_names
+from peerdisco.program.bytecode import code_names, code_texts
+from peerdisco.program.cloudpickle_internals import CallOnLoad, own_module
+from peerdisco.program.hints import is_deferred, stored_hints
+from peerdisco.program.modules import OURS, imported_modules, own_names
 from peerdisco.program.pickling import (
-    CallOnLoad,
     Contents,
     dumps,
     is_dispatcher,
@@ -49,6 +51,7 @@ UNLESS_PERSISTENT = "unless lasting"
 A persistent process loads the job's code only once, so it may still run several tasks.
 """
 
+_TYPES = (type, GenericAlias, ModuleType)
 IDENTIFIER = re.compile(r"[^\W\d]\w*")
 
 
@@ -80,7 +83,6 @@ def dump_with_extras(
     propagates, but extras that cannot be pickled are left out.
     """
     result = dump(dict(functions))
-    directly_used = frozenset(contents.definitions)
     required = functions.get("required_modules", ())
     extras: list[object] = []
     # Extras may need further extras, so repeat until the list stops changing.
@@ -89,7 +91,10 @@ def dump_with_extras(
         subclasses = own_subclasses(contents)
         sent = list(filter(is_picklable, subclasses))
         new_extras: list[object] = [
-            *(kind for kind in hinted_classes(definitions) if id(kind) not in directly_used),
+            *(
+                CallOnLoad(dict.setdefault, (CallOnLoad(vars, (own_module(module),)), name, value))
+                for module, name, value in hinted_types(definitions)
+            ),
             *map(_WholeModule, imported_modules(definitions, required)),
             *_registrations(definitions),
             *sent,
@@ -127,22 +132,36 @@ def named_functions(functions: Mapping[str, object], prefix: str = "") -> Iterat
             yield prefix + name, value
 
 
-def hinted_classes(definitions: Iterable[object]) -> Iterator[object]:
-    """Yield the user's classes that the string type hints of `definitions` name."""
+def hinted_types(definitions: Iterable[object]) -> Iterator[tuple[str, str, Any]]:
+    """Yield (module, name, value) for the types that the string hints of `definitions` name.
+
+    Types that need a library are left out, because the nodes need not have it for a mere hint.
+    """
     own = own_names() & sys.modules.keys()
+    names: dict[tuple[str, str], None] = {}
     for definition in definitions:
-        module = getattr(definition, "__module__", "")
-        if module not in own:
-            continue
-        try:
-            hints = [hint for hint in definition.__annotations__.values() if isinstance(hint, str)]
-        except Exception:  # noqa: S112 - since Python 3.14 they are evaluated, which may fail
-            continue
-        namespace = vars(sys.modules[module])
-        for name in dict.fromkeys(IDENTIFIER.findall(" ".join(hints))):
-            kind = namespace.get(name)
-            if isinstance(kind, type) and kind.__module__ in own:
-                yield kind
+        if (module := getattr(definition, "__module__", "")) in own:
+            stored = (stored_hints(definition) or {}).values()
+            hints = [hint for hint in stored if isinstance(hint, str)]
+            hints += code_texts(definition) if is_deferred(definition) else ()
+            names |= dict.fromkeys(product([module], IDENTIFIER.findall(" ".join(hints))))
+    for module, name in names:
+        value = vars(sys.modules[module]).get(name)
+        if isinstance(value, type) and value.__module__ in own:
+            yield module, name, value
+        elif isinstance(value, _TYPES) or type(value).__module__ == "typing":
+            contents = Contents(is_trial=True)
+            with suppress(Exception):
+                dumps(value, contents)
+                needed = {imported.partition(".")[0] for imported in contents.imports}
+                is_whole = isinstance(value, ModuleType) and value.__name__ in own
+                if not is_whole and needed <= {
+                    *sys.stdlib_module_names,
+                    *own,
+                    *OURS,
+                    "cloudpickle",
+                }:
+                    yield module, name, value
 
 
 def own_subclasses(contents: Contents) -> list[type]:

@@ -28,7 +28,6 @@ Equal hashes must imply equal behaviour. The reverse is desirable but not requir
 from __future__ import annotations
 
 import dataclasses
-import inspect
 import io
 import os
 import pickle
@@ -41,11 +40,12 @@ from importlib.util import find_spec, resolve_name
 from itertools import islice
 from pathlib import Path, PurePath
 from types import CodeType, FunctionType, ModuleType
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from weakref import WeakSet
 
 from blake3 import blake3
 
+from peerdisco.program import cloudpickle_internals as internals
 from peerdisco.program.bytecode import (
     INCIDENTAL,
     code_names,
@@ -54,9 +54,10 @@ from peerdisco.program.bytecode import (
     import_statements,
     variables,
 )
-from peerdisco.program.extras import hinted_classes, own_subclasses
+from peerdisco.program.extras import hinted_types, own_subclasses
 from peerdisco.program.files import LOCATIONS, texts_of
 from peerdisco.program.fingerprint_models import SCHEMA, has_schema, without_addresses
+from peerdisco.program.hints import annotate_of, is_deferred, stored_hints
 from peerdisco.program.modules import (
     OURS,
     imported_modules,
@@ -66,11 +67,13 @@ from peerdisco.program.modules import (
 )
 from peerdisco.program.pickling import (
     Contents,
+    home_of,
     is_dispatcher,
     is_picklable,
     member_attributes,
     new_pickler,
 )
+from peerdisco.program.type_pickling import bind, detach
 from peerdisco.program.value_hash import Parts, ValueHash
 
 _SET_REDUCERS: tuple[object, ...] = (set.__reduce__, frozenset.__reduce__)
@@ -81,7 +84,7 @@ _IGNORED_CLASS_ATTRIBUTES = INCIDENTAL | {
 }
 """The class attributes that are not hashed. Python adds some of them when a class is first used.
 
-Annotations are hashed separately, by their values.
+Annotations are hashed separately, without being evaluated.
 """
 _IGNORED_MODULE_ATTRIBUTES = LOCATIONS | {
     *("__builtins__", "__cached__", "__loader__", "__spec__", "__warningregistry__"),
@@ -206,8 +209,9 @@ class Fingerprint(ValueHash):
         """
         unread = self.unread().names
         reads_location = not self._mentioned_names.isdisjoint(LOCATIONS)
+        hinted = hinted_types(list(self.contents.definitions.values()))
         return [
-            *hinted_classes(list(self.contents.definitions.values())),
+            *(kind for *_, kind in hinted if not _is_standard(kind)),
             *filter(is_picklable, own_subclasses(self.contents)),
             *(attribute for attribute in self._deferred_attributes if attribute[0] not in unread),
             *(vars(module).get("__file__") for module in self._whole_modules if reads_location),
@@ -228,7 +232,7 @@ class Fingerprint(ValueHash):
             )
             yield from ("code", *code_parts(value))
         elif kind is FunctionType:
-            yield from self._function_parts(value)
+            yield from self._function_parts(detach(value) if is_deferred(value) else value)
         elif issubclass(kind, type):
             yield from self._class_parts(value)
         elif kind is ModuleType:
@@ -255,9 +259,6 @@ class Fingerprint(ValueHash):
             return "buffer", blake3(value.raw()).digest()
         if kind.__module__ == _PER_PROCESS:  # The fourth item of its state is itself a hash.
             return "per_process", *value.__getstate__()[:3]
-        if kind is TypeVar:  # its pickle has a random id
-            variance = value.__covariant__, value.__contravariant__
-            return "TypeVar", value.__name__, value.__bound__, value.__constraints__, variance
         if issubclass(kind, PurePath):  # Its pickle may split the path into components.
             self._seek(os.fsencode(value))
         reduced = self._pickler.reducer_override(value)
@@ -275,6 +276,8 @@ class Fingerprint(ValueHash):
         kind = type(value)
         arguments = reduction.arguments
         state = reduction.state
+        if reduction.constructor in (bind, internals.function(internals.TRACK)):
+            arguments = arguments[1:]  # The first one differs between processes.
         if kind is WeakSet or kind.__reduce__ in _SET_REDUCERS:
             arguments = (set(value),)  # The reducer returns a list, in an unpredictable order.
         if value is self._spare.holder and type(state) is dict:
@@ -326,7 +329,7 @@ class Fingerprint(ValueHash):
             yield from (function.__defaults__, function.__kwdefaults__, function.__closure__)
             if self._with_code:
                 self.modules.add(str(function.__globals__.get("__name__")))
-                yield from (function.__name__, function.__doc__, function.__annotations__)
+                yield from (function.__name__, function.__doc__, _hints(function))
                 yield from (self._attributes(function), function.__code__)
                 yield from self._global_parts(function)
                 yield from self._import_parts(function)
@@ -509,15 +512,32 @@ def _cannot_be_loaded(module: str) -> bool:
     return "." in module and _cannot_be_loaded(module.rpartition(".")[0])
 
 
+def _is_standard(kind: object) -> bool:
+    """Return True for anything that can be imported from the standard library."""
+    return home_of(kind).partition(".")[0] in sys.stdlib_module_names
+
+
 def _new_reducer() -> Any:
     """Create a pickler that is used only for its reducers, and never writes a pickle."""
     return new_pickler(io.BytesIO(), Contents())
 
 
+def _hints(definition: Any) -> Any:
+    """Return what defines the hints of a function or class, whether or not they were evaluated."""
+    annotate, stored = annotate_of(definition), stored_hints(definition)
+    if annotate is None:
+        return stored or {}
+    with suppress(Exception):  # If the program has evaluated them, it may have edited the result.
+        if stored is None or stored == (fresh := annotate(1)):
+            return annotate
+        if len({Fingerprint(hints, with_code=False).digest for hints in (stored, fresh)}) == 1:
+            return annotate
+    return annotate, stored
+
+
 def _annotations(kind: type) -> object:
-    with suppress(Exception):  # since Python 3.14 they are evaluated, which may fail
-        return tuple(inspect.get_annotations(kind).items())
-    return None
+    hints = _hints(kind)
+    return tuple(hints.items()) if type(hints) is dict else hints
 
 
 def _explain_failure(path: Sequence[Any], error: Exception) -> str:

@@ -16,7 +16,7 @@ from enum import Enum
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any
 
-from peerdisco.program.enums import by_value
+from peerdisco.program.type_pickling import by_value
 
 MakePickler = Callable[[Any, Callable[[Any], object]], Any]
 """A function that creates a pickler, given a file and a `persistent_id` function."""

@@ -14,11 +14,12 @@ import inspect
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
-from types import FunctionType
+from types import FunctionType, MethodType
 from typing import Any, ClassVar, NoReturn, ParamSpec
 
 from peerdisco.program.bytecode import passes_self_on
 from peerdisco.program.class_ids import id_of
+from peerdisco.program.hints import signature
 from peerdisco.spec.reports.timing import Phase
 from peerdisco.spec.running_task import RUNNING
 from peerdisco_common.bounded import BoundedDict
@@ -82,7 +83,7 @@ def per_process(kind: Callable[P, Any], /, *arguments: P.args, **keywords: P.kwa
         )
     try:
         with suppress(ValueError):  # some C functions have no signature
-            inspect.signature(kind, follow_wrapped=False).bind(*arguments, **keywords)
+            signature(kind, follow_wrapped=False).bind(*arguments, **keywords)
     except TypeError as error:
         if not (hasattr(kind, "__name__") or isinstance(kind, partial)):
             name = function.__name__
@@ -168,10 +169,14 @@ class PerProcess:
         return next((vars(base)["__call__"] for base in bases if "__call__" in vars(base)), None)
 
     @property
-    def __signature__(self) -> inspect.Signature:
-        """The signature of the object, as far as it is known without building it."""
+    def peerdisco_signature_of(self) -> Function:
+        """A callable with the object's signature, as far as it is known without building it."""
         is_plain = isinstance(self.method, FunctionType)
-        return inspect.signature(self.method.__get__(self) if is_plain else self.__call__)
+        return MethodType(self.method, self) if is_plain else self.__call__
+
+    @property
+    def __signature__(self) -> inspect.Signature:
+        return inspect.signature(self.peerdisco_signature_of)
 
     def __repr__(self) -> str:
         return f"per_process({self.__name__})"

@@ -34,6 +34,7 @@ from peerdisco.program import cloudpickle_internals as internals
 from peerdisco.program import submodules, windows
 from peerdisco.program.bytecode import variables
 from peerdisco.program.class_ids import give_id
+from peerdisco.program.cloudpickle_internals import CallOnLoad
 from peerdisco.program.generators import GENERATOR_CLASSES, reduce_watched
 from peerdisco.program.memmaps import ARRAY_CLASS, reduce_memmap
 from peerdisco.program.modules import own_names
@@ -152,17 +153,6 @@ class Contents:
             if isinstance(definition, FunctionType)
             and definition.__globals__.get("__name__") in own
         ]
-
-
-@dataclass(frozen=True, slots=True)
-class CallOnLoad:
-    """An object that is unpickled as the result of calling `function(*arguments)`."""
-
-    function: Callable[..., Any]
-    arguments: tuple[Any, ...]
-
-    def __reduce__(self) -> tuple[Callable[..., Any], tuple[Any, ...]]:
-        return self.function, self.arguments
 
 
 def pickle_named(name: str, value: object, contents: Contents | None = None) -> bytes:

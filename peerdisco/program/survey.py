@@ -30,6 +30,7 @@ from blake3 import blake3
 
 from peerdisco.program.bytecode import global_uses, walk_code
 from peerdisco.program.class_ids import id_of
+from peerdisco.program.hints import annotate_of, is_deferred, stored_hints
 from peerdisco.program.per_process import PerProcess
 from peerdisco.program.pickling import (
     CachedFunction,
@@ -40,6 +41,7 @@ from peerdisco.program.pickling import (
     member_attributes,
     new_pickler,
 )
+from peerdisco.program.type_pickling import detach
 from peerdisco_common.bounded import BoundedDict
 
 VERSION_BYTES = 8
@@ -70,7 +72,13 @@ Versions = dict[str, dict[str, bytes]]
 _ATOMS = frozenset({int, float, bool, complex, type(None), str, bytes})
 _INCIDENTAL = frozenset(
     {"__builtins__", "__loader__", "__spec__", "__warningregistry__", "__dict__", "__weakref__"}
-    | {"__slotnames__", "_abc_impl", "__annotations__", "__annotations_cache__"}
+    | {
+        "__slotnames__",
+        "_abc_impl",
+        "__annotations__",
+        "__annotations_cache__",
+        "__msgspec_cache__",
+    }
 )
 """Attributes that are not sent, or that change when a class is used."""
 
@@ -173,15 +181,14 @@ class DependencyScanner:
         The ID becomes the second item of an `Alias`. Returns None for any other function, and for
         a function that cannot be pickled.
         """
-        if not home_of(function) or self._is_named(function):
+        if not home_of(function) or self._is_named(function) or is_deferred(function):
             return None
         is_stateless = is_constant(function)
         hashed = function
         if is_stateless:
-            try:
-                hashed = function, function.__doc__, function.__annotations__
-            except Exception:  # Since Python 3.14, this evaluates the annotations, which may fail.
-                return None
+            annotate = annotate_of(function)
+            named = detach(annotate).__globals__ if is_deferred(annotate) else None
+            hashed = function, function.__doc__, annotate or stored_hints(function), named
         self._versions = {}
         version = self._version(hashed, None)
         self._queue = []  # The function's globals are not part of its identity.
@@ -282,6 +289,8 @@ class DependencyScanner:
         label = self._namespaces.label(namespace)
         self._enqueue(label, namespace, summary.names)
         self._seeks_subclasses |= summary.seeks_subclasses
+        if is_deferred(function):  # Its closure may contain the whole namespace of a class.
+            return summary.digest, None
         if is_dispatcher(function):  # its closure has a cache
             return summary.digest, tuple(vars(function)["registry"].items())
         data = function.__closure__, function.__defaults__, function.__kwdefaults__, vars(function)
@@ -340,12 +349,12 @@ def code_digest(code: CodeType) -> bytes:
 
 
 def _without_slices(constant: Any) -> Any:
-    """Replace Python 3.14's slice constants, which marshal version 2 rejects, with lists."""
+    """Replace slice constants, which marshal version 2 rejects, with lists."""
     if type(constant) is slice:
         return ["slice", constant.start, constant.stop, constant.step]  # no constant is a list
     if type(constant) is tuple:
         return tuple(map(_without_slices, constant))
-    if type(constant) is CodeType and sys.version_info >= (3, 14):
+    if type(constant) is CodeType:
         return constant.replace(co_consts=_without_slices(constant.co_consts))
     return constant
 

@@ -18,6 +18,7 @@ from types import TracebackType
 from typing import Any
 
 from peerdisco.program.bytecode import loop_variables
+from peerdisco.program.hints import signature
 from peerdisco.program.per_process import PerProcess
 
 VALUE_CHARACTERS_MAX = 300
@@ -39,7 +40,7 @@ def describe_record(
     with suppress(Exception):  # the user's objects may fail in any way
         for call, mapper in product(calls, maps):
             if mapper is not None and call.tb_frame.f_code is _code_of(mapper):
-                entry = next(iter(inspect.signature(mapper).parameters))
+                entry = next(iter(signature(mapper).parameters))
                 return f"{entry} = {_format_value(call.tb_frame.f_locals[entry])}"
         values = calls[0].tb_frame.f_locals
         return ", ".join(

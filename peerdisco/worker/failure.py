@@ -6,7 +6,6 @@ The result contains the kind of the error, its traceback, and the record that ca
 from __future__ import annotations
 
 import errno
-import inspect
 import io
 import linecache
 import os
@@ -29,6 +28,7 @@ from peerdisco.dataflow.values.trust import loads_untrusted
 from peerdisco.errors import DataError, TimedOut
 from peerdisco.jobpack import BadPack, PythonMismatch
 from peerdisco.program.files import sources_shown
+from peerdisco.program.hints import signature
 from peerdisco.spec.bad_records import TooManyBadRecords
 from peerdisco.spec.limits import OverLimit
 from peerdisco.spec.messages.task_messages import ErrorKind, TaskError
@@ -197,7 +197,7 @@ def hint_at_signature(error: Exception, stage: str, function: Any) -> None:
     Both forms take two arguments, so only the parameters' names and the error reveal them.
     """
     try:
-        first, second, *_ = inspect.signature(function).parameters
+        first, second, *_ = signature(function).parameters
         (message,) = error.args
     except (TypeError, ValueError):
         return

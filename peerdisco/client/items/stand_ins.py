@@ -124,7 +124,7 @@ class StandIns:
                 stand_in = self.new("class", called, *others, extra)
                 stand_in.is_value = False
                 return stand_in
-            case internals.MAKE_TYPE_VARIABLE, (*others, _):
+            case internals.TRACK, (_, *others):
                 arguments = tuple(others)
             case internals.MAKE_FUNCTION, (_, dict(module), *_):
                 # Globals that the function really uses are also in its state.

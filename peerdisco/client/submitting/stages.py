@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from inspect import getattr_static, isgeneratorfunction, signature
+from inspect import getattr_static, isgeneratorfunction
 from typing import Any
 
 from peerdisco.client.errors import BadJob
 from peerdisco.client.warnings import warn
+from peerdisco.program.hints import signature
 from peerdisco.spec import amounts
 from peerdisco.spec.job_options import OPTIONS
 from peerdisco.spec.messages.stage_messages import Grouping, StageSpec

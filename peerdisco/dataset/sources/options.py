@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import wraps
-from inspect import signature
 from typing import Any, ParamSpec, TypeVar
 
 from peerdisco.client.errors import BadInput
 from peerdisco.client.warnings import did_you_mean
 from peerdisco.dataset.sources.csv.nulls import NullValues
 from peerdisco.dataset.sources.formats import EXCEL
+from peerdisco.program.hints import signature
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -14,7 +14,6 @@ from contextlib import suppress
 from types import FunctionType, SimpleNamespace
 from typing import Any, BinaryIO
 
-import cloudpickle
 import zstandard
 
 from peerdisco.dataflow.record_stream import (
@@ -30,8 +29,8 @@ from peerdisco.dataflow.values.item_results import Raised
 from peerdisco.dataflow.values.program_values import find_loaded
 from peerdisco.items.kinds import SCALARS
 from peerdisco.program import cloudpickle_internals as internals
-from peerdisco.program import enums
-from peerdisco.program.pickling import CallOnLoad
+from peerdisco.program import enums, type_pickling
+from peerdisco.program.cloudpickle_internals import CallOnLoad
 from peerdisco.spec.reports.masking import Mask
 from peerdisco.worker.failure import LimitedBuffer, as_data, last_line, plain_attributes
 from peerdisco.worker.stored_errors import content_of, without_credentials
@@ -210,7 +209,7 @@ class ResultPickles:
         return data
 
 
-class _ResultPickler(cloudpickle.Pickler):  # type: ignore[misc]  # it has no types
+class _ResultPickler(type_pickling.Pickler):
     """A pickler for results that stores the user's class definitions separately.
 
     The pickle contains only a skeleton of each class. The complete classes are put into `classes`.
@@ -233,7 +232,7 @@ class _ResultPickler(cloudpickle.Pickler):  # type: ignore[misc]  # it has no ty
             cleaned = without_credentials(value)
             if cleaned is not value or _has_only_own_constructor(kind):
                 return rebuilt, (type(cleaned), *content_of(cleaned))
-        return super().reducer_override(value) if kind is FunctionType else NotImplemented
+        return super().reducer_override(value)
 
     def _reduce_class(self, kind: type) -> Any:
         reduced = super().reducer_override(kind)
