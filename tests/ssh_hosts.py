@@ -37,9 +37,10 @@ UNSHARE = [
 
 _SET_UP = """
 set -e
-name=$2 closed=$3
+name=$2 python=$3 closed=$4
 mount --bind "$1" /srv
-shift 3
+shift 4
+case $python in /opt/*) (umask 022; mkdir -p "/srv$python"); mount --bind "$python" "/srv$python" ;; esac
 if [ -n "$closed" ]; then
     # An empty folder covers it, in these mounts only. The shell stays in the covered one.
     cd "$closed"
@@ -54,7 +55,7 @@ cp -a /etc/alternatives /etc/ld.so.cache /srv/etc || true
 mount --bind /srv/etc /etc
 for folder in opt var/lib usr/local/bin run; do
     mkdir -p /srv/$folder
-    mount --bind /srv/$folder /$folder
+    mount --rbind /srv/$folder /$folder
 done
 hostname "$name"
 ip link set lo up
@@ -72,7 +73,7 @@ PidFile none
 SetEnv PATH={path}
 """
 """The default key exchange is far slower."""
-_SUDO = f"""#!/srv/bin/python{PYTHON} -IS
+_SUDO = """#!/usr/bin/python3 -IS
 import os, shlex, sys
 login = ["-i", "/srv/sudo_key", "-o", "UserKnownHostsFile=/srv/sudo_hosts", "root@localhost"]
 os.execvp("ssh", ["ssh", *login, shlex.join(sys.argv[2:])])
@@ -84,9 +85,10 @@ class Machine:
     """Namespaces that last until `close`. Its `/srv` is `folder` here, with the homes in it.
 
     `covered` is a folder that is empty there, and then what remains of it, by relative paths.
+    Without `has_python`, its only Python is that of the system.
     """
 
-    def __init__(self, folder, name, address, covered=("",)):
+    def __init__(self, folder, name, address, covered=("",), *, has_python=True):
         self.folder, self.name, self.address = folder, name, address
         for inner in ("bin", "etc/systemd/system", "root/.ssh", USER):
             (folder / inner).mkdir(parents=True)
@@ -100,10 +102,13 @@ class Machine:
         (folder / "etc/pip.conf").write_text("[global]\nno-index=1\nfind-links=/srv/wheels\n")
         names = "".join(f"10.77.0.{number + 1} node{number}\n" for number in range(1, 10))
         (folder / "etc/hosts").write_text(f"127.0.0.1 localhost\n{names}")
-        (folder / f"bin/python{PYTHON}").symlink_to(os.path.realpath(sys.executable))
+        python = Path(sys.executable).resolve()
+        if has_python:
+            (folder / f"bin/python{PYTHON}").symlink_to(python)
+        arguments = [folder, name, python.parents[1] if has_python else "", *covered]
         self._started = []
         self._holder = subprocess.Popen(
-            [*UNSHARE, "sh", "-c", _SET_UP, "sh", folder, name, *covered], stdin=subprocess.PIPE
+            [*UNSHARE, "sh", "-c", _SET_UP, "sh", *arguments], stdin=subprocess.PIPE
         )
         until(lambda: (folder / "ready").exists() or self._holder.poll() is not None)
         assert self._holder.poll() is None
@@ -160,11 +165,11 @@ class Network:
         bridge = "ip link add lan type bridge; ip addr add 10.77.0.1/24 dev lan; ip link set lan up"
         self.operator.run("sh", "-ec", bridge)
 
-    def add_host(self, *, known=True, systemd=False, sudo=False):
+    def add_host(self, *, known=True, systemd=False, sudo=False, has_python=True):
         """Another host. It has `fingerprint`; the operator's ssh has its key if `known`."""
         name = f"node{len(self.hosts) + 1}"
         address = f"10.77.0.{len(self.hosts) + 2}"
-        host = Machine(self._folder / name, name, address, _way_to_python())
+        host = Machine(self._folder / name, name, address, _way_to_python(), has_python=has_python)
         self.hosts.append(host)
         key = _make_key(host.folder / "host_key")
         listed = subprocess.check_output(["ssh-keygen", "-lf", host.folder / "host_key"], text=True)
@@ -178,7 +183,7 @@ class Network:
         (host.folder / "sshd_config").write_text(_SSHD.format(path=PATH))
         for program in ("systemctl", "loginctl", "journalctl"):
             fake = Path(__file__).with_name("fake_systemd.py").read_text()
-            text = f"#!/srv/bin/python{PYTHON} -IS\n{fake}" if systemd else "#!/bin/sh\nexit 1\n"
+            text = f"#!/usr/bin/python3 -IS\n{fake}" if systemd else "#!/bin/sh\nexit 1\n"
             host.script(program, text)
         host.script("sudo", "#!/bin/sh\necho 'sudo: a password is required' >&2; exit 1\n")
         if sudo:
@@ -215,9 +220,8 @@ def network(folder):
             pytest.skip(f"needs {program}")
     if os.geteuid() or subprocess.run([*UNSHARE, "true"], capture_output=True).returncode:
         pytest.skip("this machine does not let this user make namespaces with several users")
-    places = (os.path.realpath(sys.executable), sys.prefix, __file__)
-    if any(one.startswith(("/opt/", "/srv/", "/var/lib/", "/usr/local/bin/")) for one in places):
-        pytest.skip("this machine has Python or the tests in a folder that hosts replace")
+    if any(one.startswith(("/opt/", "/srv/", "/var/lib/")) for one in (sys.prefix, __file__)):
+        pytest.skip("needs a checkout outside /opt, /srv and /var/lib, which the hosts replace")
     made = Network(folder)
     try:
         yield made

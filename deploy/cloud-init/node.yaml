@@ -11,6 +11,8 @@ write_files:
       extras=<extras>
       # Other libraries, separated by spaces, such as s3fs pandas==3.*.
       libraries=<libraries>
+      # The Python version (default: 3.14), or the URL of a tar file of Python to use instead of uv.
+      python=<python>
 
       # Required: either a secret (openssl rand -hex 32) and seeds (HOST,HOST,...), or a join token.
       # With join=later, the machine installs peerdisco, and then waits for `peerdisco deploy`.
@@ -34,8 +36,9 @@ write_files:
       export HOME=/root DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
       readonly SETTINGS=/etc/peerdisco/first-boot.conf FINISHED=/etc/peerdisco/first-boot.finished
       readonly ROOT=/opt/peerdisco BUILD=/opt/peerdisco/builds/first-boot DATA=/var/lib/peerdisco
+      readonly PYTHONS=$ROOT/pythons/first-boot
       readonly VOLUME_WAIT_S=600 APT_WAIT_S=300 ATTEMPTS_MAX=10 RETRY_S=15
-      source='' extras='' libraries='' secret='' seeds='' join='' volume='' options=''
+      source='' extras='' libraries='' python='' secret='' seeds='' join='' volume='' options=''
 
       fail() {
           echo "peerdisco: $*. Fix this, and then run $0 as root." >&2
@@ -51,7 +54,8 @@ write_files:
       }
 
       read_settings() {
-          local line number=0 name='(source|extras|libraries|secret|seeds|join|volume|options)'
+          local line number=0
+          local name='(source|extras|libraries|python|secret|seeds|join|volume|options)'
           while read -r line || [[ $line ]]; do
               number=$((number + 1))
               [[ $line && $line != \#* ]] || continue
@@ -70,6 +74,8 @@ write_files:
           [[ $extras =~ ^[a-z,\ ]*$ ]] || fail "extras $in must be names, such as data,packages"
           [[ $libraries =~ ^($library( +|$))*$ ]] ||
               fail "libraries $in must be names with optional versions, such as s3fs pandas==3.*"
+          [[ ${python:=3.14} =~ ^(3\.1[45]|(https?|file)://[^\ ]+)$ ]] ||
+              fail "python $in must be 3.14, 3.15 or the URL of a tar file"
           [[ ($secret && $seeds && ! $join) || ($join && ! $secret$seeds) ]] ||
               fail "set either secret and seeds, or join (a token, or later), $in"
           [[ $secret =~ ^([0-9a-fA-F]{64})?$ ]] || fail "secret $in must be 64 hexadecimal digits"
@@ -132,7 +138,7 @@ write_files:
       }
 
       install_packages() {
-          local packages=(python3-venv)
+          local packages=(python3-venv curl)
           [[ $source != git+* ]] || packages+=(git gcc python3-dev)
           # Automatic updates may hold the lock, and a power cut may have interrupted dpkg.
           dpkg --configure --pending || true
@@ -145,8 +151,33 @@ write_files:
           sed -E 's|://[^/ ]*@|://|g; s/\.whl\?([^ "\\]|\\.)*/.whl/g' "$@"
       }
 
+      find_python() {
+          local paths=("$PYTHONS"/{.,*}/bin/python3.1[45])
+          [[ $python == *://* ]] || paths=({/usr/bin,/usr/local/bin,"$PYTHONS"/*/bin}/python"$python")
+          for interpreter in "${paths[@]}"; do
+              ! "$interpreter" -c 'import compression.zstd, ensurepip, ssl' 2>/dev/null || return 0
+          done
+          return 1
+      }
+
+      download_python() {
+          if [[ $python == *://* ]]; then
+              curl --fail --silent --show-error --location --globoff -o $PYTHONS/archive "$python" &&
+                  tar --no-same-owner -xf $PYTHONS/archive -C $PYTHONS && rm $PYTHONS/archive
+          else
+              python3 -m venv --clear $BUILD && $BUILD/bin/pip install --quiet --no-input uv &&
+                  $BUILD/bin/uv python install --no-bin --no-cache --install-dir $PYTHONS "$python"
+          fi
+      }
+
+      install_python() {
+          # An interrupted download may have left a part of its files.
+          rm -rf $PYTHONS && mkdir -p $PYTHONS && touch $ROOT/lock
+          find_python || { download_python && chmod -R a+rX,go-w $PYTHONS && find_python; }
+      }
+
       install_build() {
-          mkdir -p $ROOT && touch $ROOT/lock && python3 -m venv --clear $BUILD &&
+          "$interpreter" -m venv --clear $BUILD &&
               $BUILD/bin/python -m pip install --quiet --no-input --no-compile --no-cache-dir \
                   "peerdisco[$extras] @ $source" "${requirements[@]}" 2>&1 | hide_credentials &&
               hide_credentials -i $BUILD/lib/*/site-packages/peerdisco-*/direct_url.json
@@ -164,6 +195,7 @@ write_files:
           retry install_packages
           # A power cut may have left a running node that the last run did not record.
           systemctl stop peerdisco 2>/dev/null || true
+          retry install_python
           retry install_build
           id peerdisco &>/dev/null || useradd --system --user-group --no-create-home \
               --home-dir $DATA --shell /usr/sbin/nologin peerdisco

@@ -76,6 +76,14 @@ parameters:
     constraints:
       - allowed_pattern: ' *([A-Za-z0-9][]A-Za-z0-9._,*+!<>=~[-]*( +|\Z))*'
         description: libraries must be names with optional versions, such as s3fs pandas==3.*
+  python:
+    type: string
+    description: The Python version, or the URL of a tar file. A change affects only new servers.
+    default: "3.14"
+    hidden: true
+    constraints:
+      - allowed_pattern: '3\.1[45]|https?://[!-~]+'
+        description: python must be 3.14, 3.15 or the URL of a tar file
   client_range:
     type: string
     description: The addresses that may use SSH and the client port, such as 192.0.2.0/24.
@@ -138,6 +146,7 @@ resources:
             <source>: {get_param: source}
             <extras>: {get_param: extras}
             <libraries>: {get_param: libraries}
+            <python>: {get_param: python}
             <secret>: {get_attr: [secret, value]}
             <seeds>:
               yaql:

@@ -59,6 +59,12 @@ ARCHIVES = (".whl", ".zip", ".tar.gz")
     help="The Python interpreter to use on the hosts.  [default: the previous choice, or detected]",
 )
 @click.option(
+    "--python-archive",
+    type=FILE,
+    help="A tar file of your Python version, for hosts that have no suitable Python.  [default: "
+    "those hosts download Python with uv]",
+)
+@click.option(
     "--directory",
     default="",
     metavar="DIRECTORY",
@@ -148,6 +154,7 @@ def deploy(words: Sequence[str], peer: str | None, output: Printer, **flags: Any
         service=flags["service"],
         directory=flags["directory"],
         python=flags["python"],
+        python_archive=flags["python_archive"] or "",
         extras=_extras(flags["extras"]),
         options=options,
         keeps_options=flags["keep_options"],

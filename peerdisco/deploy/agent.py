@@ -1,9 +1,10 @@
 """The agent that performs a deployment's steps on the target host.
 
-`ssh.py` sends this file's source to a bare Python on the host, so it may import only the standard
-library. Each line of standard input is a JSON call of a `HostAgent` method. Everything that the
-agent installs is in one directory:
+`ssh.py` sends this file's source to the host's own Python, so it must run on Python 3.9 with only
+the standard library. Each line of standard input is a JSON call of a `HostAgent` method. Everything
+that the agent installs is in one directory:
 
+    pythons/3.14    a link to the Python that the agent has installed, if the host had none
     builds/NAME/    a virtual environment; it is usable once it has the file `complete`
     current         a link to the build that runs
     state.json      the last setup that has worked, and the ids of its node and cluster
@@ -15,6 +16,7 @@ agent installs is in one directory:
 from __future__ import annotations
 
 import fcntl
+import glob
 import hashlib
 import json
 import os
@@ -30,7 +32,7 @@ import sys
 import tarfile
 import tempfile
 import time
-import venv
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import IO, Any
@@ -48,7 +50,8 @@ USER_LINK = "~/.local/bin/peerdisco"
 VARIABLES = "environment"
 FIRST_BOOT = "/etc/peerdisco/first-boot"  # This must match deploy/cloud-init/node.yaml.
 NEEDRESTART = "/etc/needrestart/conf.d/peerdisco.conf"
-PYTHON = "{}.{}".format(*sys.version_info[:2])
+PYTHONS = ("3.14", "3.15")
+"""The versions on which peerdisco runs."""
 
 LOCK_TIMEOUT_S = 60.0
 START_TIMEOUT_S = 300.0
@@ -65,6 +68,13 @@ for name in sys.argv[1:]:
     importlib.import_module(name)
 print(importlib.import_module("peerdisco.native").missing)
 """
+
+_DESCRIBE_PYTHON = """
+import compression.zstd, sqlite3, ssl, sys, venv
+assert sys.implementation.name == "cpython" and "t" not in sys.abiflags
+print("%d.%d" % sys.version_info[:2], sys.executable)
+"""
+"""Prints a suitable interpreter's version and path. A build of CPython may lack these modules."""
 
 _EXEMPTION = r"""# From `peerdisco deploy`: a restart would interrupt the node's tasks.
 $nrconf{override_rc}{qr(^peerdisco\.service$)} = 0;
@@ -88,9 +98,16 @@ class HostAgent:
         self._root = Path()
         self._service = ""
         self._state: Json = {}
+        self._python = ""
 
-    def choose(self, service: str, directory: str) -> Json:
-        """Choose the kind of service and the directory, and report whether root is needed."""
+    def choose(
+        self, service: str, directory: str, python: str, version: str, places: list[str]
+    ) -> Json:
+        """Choose the kind of service, the directory and the Python, and report if root is needed.
+
+        Unless `python` names an interpreter, a deployed node keeps its Python if that is still
+        supported. Otherwise, `places` are searched, first for `version`.
+        """
         if directory:
             user_root = system_root = Path(directory).expanduser().absolute()
             candidates = [user_root]
@@ -99,30 +116,40 @@ class HostAgent:
             system_root = Path(SYSTEM_ROOT)
             candidates = [user_root, system_root, *_linked_roots()]
         old_root = next((root for root in candidates if (root / "state.json").exists()), None)
-        python = ""
+        earlier_python = ""
         if old_root is not None:
             state = _load_state(old_root)
             old_service = state["service"]
-            python = state.get("setup", {}).get("python", "")
+            earlier_python = state.get("setup", {}).get("python", "")
             if service not in ("auto", old_service):
                 raise StepFailed(
                     f"the node on this host was deployed with --service {old_service}: --remove "
                     "it first"
                 )
             service = old_service
-        elif service == "auto":
-            service = _best_service()
+        programs = [python] if python else [earlier_python, *list_pythons(version, places)]
+        found = find_python(programs, is_public=service == "system" and not python)
+        if python and not found:
+            raise StepFailed(
+                f"{python} is not CPython {' or '.join(PYTHONS)} with the GIL and the modules ssl, "
+                "sqlite3, venv and compression.zstd: name another --python, or leave the option out"
+            )
+        if service == "auto":
+            service = _best_service(found[1] if found else "/")
         if service == "system" and not _can_be_root():
             raise StepFailed("a system service needs root, or sudo without a password")
         if service != "process" and not _has_systemd(service):
             raise StepFailed(
                 f"systemd cannot run a {service} service on this host: use --service process"
             )
+        root = old_root or (system_root if service == "system" else user_root)
+        version, interpreter = found or (version, f"{root}/pythons/{version}/bin/python{version}")
         return {
             "service": service,
-            "root": str(old_root or (system_root if service == "system" else user_root)),
+            "root": str(root),
             "needs_root": service == "system" and os.geteuid() != 0,
-            "earlier_python": python if python and _succeeds(python, "-I", "-c", "") else "",
+            "python": version,
+            "interpreter": interpreter,
             "user": pwd.getpwuid(os.geteuid()).pw_name,
             "home": os.path.expanduser("~"),  # under sudo the home is another user's
             "address": _ssh_address(),
@@ -131,19 +158,17 @@ class HostAgent:
             and not (old_root and "setup" in _load_state(old_root)),
         }
 
-    def become(self, python: str, as_root: bool) -> None:
-        """Replace this process with another Python, optionally under sudo.
-
-        The new process waits for the agent's source, which the caller must send again.
-        """
+    def become_root(self) -> None:
+        """Replace this process with one under sudo, to which the caller sends the source again."""
         _respond("", None)
-        words = [*(("sudo", "-n") if as_root else ()), python or sys.executable, "-I", "-c", BOOT]
+        words = ["sudo", "-n", sys.executable, "-I", "-c", BOOT]
         os.execvp(words[0], words)  # noqa: S606
 
-    def survey(self, service: str, root: str) -> Json:
+    def survey(self, service: str, root: str, interpreter: str) -> Json:
         """Lock the directory against other deployments, and describe what is installed."""
         self._service = service
         self._root = Path(root)
+        self._python = interpreter
         self._root.mkdir(parents=True, exist_ok=True)
         names = {entry.name for entry in self._root.iterdir()} - {"lost+found"}
         if (self._root / "data/format").exists():  # kept by --remove --force
@@ -172,8 +197,8 @@ class HostAgent:
         variables = self._variables()
         data = SYSTEM_DATA if service == "system" else "~/.local/state/peerdisco"
         return {
-            "python": PYTHON,
-            "interpreter": sys.executable,
+            "has_python": bool(find_python([interpreter])),
+            "has_uv": bool(shutil.which("uv")),
             "system": f"{sys.platform} {platform.machine()}",
             "library": _c_library(),
             "data": os.path.expanduser(data),
@@ -186,11 +211,40 @@ class HostAgent:
             "builds": [file.parent.name for file in self._root.glob("builds/*/complete")],
         }
 
+    def install_python(self, version: str, sent: str = "", size: int = 0) -> None:
+        """Install a Python with the host's uv, or from `size` bytes on standard input.
+
+        `sent` says what those bytes are: "uv" for that program, or "archive" for a Python.
+        """
+        link = self._root / "pythons" / version
+        folder = link.with_name(f"{version}-files")
+        link.unlink(missing_ok=True)
+        shutil.rmtree(folder, ignore_errors=True)
+        folder.mkdir(parents=True)
+        received = folder / (sent or "nothing")
+        with received.open("wb") as file:
+            _receive(size, file)
+        received.chmod(0o700)
+        try:
+            if sent == "archive":
+                _run("tar", "--no-same-owner", "-xf", str(received), "-C", str(folder))
+            else:
+                options = ("--no-bin", "--no-cache", "--install-dir", str(folder))
+                _run(str(received) if sent else "uv", "python", "install", *options, version)
+        finally:
+            received.unlink()
+        _run("chmod", "-R", "a+rX,go-w", str(folder))
+        programs = [*folder.glob(f"bin/python{version}"), *folder.glob(f"*/bin/python{version}")]
+        if not find_python([str(program) for program in programs[:1]]):
+            raise StepFailed(f"the files contain no bin/python{version} that works on this host")
+        _sync_file_system(folder)
+        link.symlink_to(programs[0].parents[1])
+
     def create(self, build: str) -> None:
         """Create an empty virtual environment for a build."""
         self._save()
         shutil.rmtree(self._build(build), ignore_errors=True)
-        venv.create(self._build(build), symlinks=True)
+        _run(self._python, "-I", "-m", "venv", "--without-pip", str(self._build(build)))
 
     def unpack(self, build: str, size: int) -> None:
         """Read an archive of `size` bytes from standard input, and extract it into a build."""
@@ -214,7 +268,7 @@ class HostAgent:
         elif shutil.which("uv"):
             install = ["uv", "pip", "install", "--python", python]
         else:
-            raise StepFailed(f"the host has neither pip (in Debian's python{PYTHON}-venv) nor uv")
+            raise StepFailed("the host has neither pip nor uv")
         _run(*install, "-q", "-c", str(constraints), *requirements)
 
     def check(self, build: str, modules: list[str]) -> str:
@@ -236,10 +290,7 @@ class HostAgent:
             _succeeds(python, "-I", "-m", "compileall", "-qq", str(folder / "lib"))
         command = f'#!/bin/sh\nexec {shlex.quote(python)} -P -m peerdisco "$@"\n'
         _write_atomically(folder / "bin/peerdisco", command, 0o755)
-        # Sync first, so that a power cut cannot leave a complete build with empty files. Prefer
-        # syncing one file system: syncing all hangs while an NFS server is down.
-        if not _succeeds("sync", "-f", str(folder)):
-            os.sync()
+        _sync_file_system(folder)
         (folder / "complete").touch()
 
     def start(self, setup: Json, host: str, join: str, key: str, variables: str | None) -> Json:
@@ -301,7 +352,8 @@ class HostAgent:
                 os.rmdir(setup["data"])
         if self._link().is_symlink() and self._link().readlink().is_relative_to(self._root):
             self._link().unlink()
-        shutil.rmtree(self._root / "builds", ignore_errors=True)
+        for name in ("builds", "pythons"):
+            shutil.rmtree(self._root / name, ignore_errors=True)
         self._save_variables("")
         for name in ("current", "join", "key", "running", "log", "log.old", "state.json", "lock"):
             (self._root / name).unlink(missing_ok=True)
@@ -339,10 +391,8 @@ class HostAgent:
                     "enable-linger $USER` there"
                 )
             return
-        if not _is_public(sys.executable):
-            raise StepFailed(
-                f"the service's user cannot run {sys.executable}: name another --python"
-            )
+        if not _is_public(python := setup["python"]):
+            raise StepFailed(f"the service's user cannot run {python}: name another --python")
         if not _succeeds("id", ACCOUNT):
             login = ("--home-dir", SYSTEM_DATA, "--shell", "/usr/sbin/nologin")
             _run("useradd", "--system", "--user-group", "--no-create-home", *login, ACCOUNT)
@@ -534,6 +584,28 @@ def digest(text: str) -> str:
     return hashlib.sha256(text.encode()).hexdigest()
 
 
+def list_pythons(preferred: str, places: list[str]) -> Iterator[str]:
+    """Yield the paths of the interpreters in `places` that are named for a supported version."""
+    # Prefer the system's Python: one on the PATH may belong to a short-lived environment.
+    patterns = [os.path.expandvars(os.path.expanduser(place)) for place in places]
+    for version in dict.fromkeys((preferred, *PYTHONS, "3")):
+        for folder in ("/usr/bin", *map(glob.escape, os.get_exec_path()), *patterns):
+            yield from sorted(glob.glob(f"{folder}/python{version}"), reverse=True)
+
+
+def find_python(programs: list[str], *, is_public: bool = False) -> tuple[str, str] | None:
+    """Return the version and path of the first of these interpreters that can run peerdisco.
+
+    With `is_public`, every user of this machine must be able to run the interpreter.
+    """
+    for program in programs:
+        with suppress(StepFailed):
+            version, _, path = _run(program, "-I", "-c", _DESCRIBE_PYTHON).partition(" ")
+            if version in PYTHONS and (not is_public or _is_public(path)):
+                return version, path
+    return None
+
+
 def _linked_roots() -> list[Path]:
     """Find nodes deployed with --directory, by following the links of the `peerdisco` command."""
     links = (Path(name).expanduser() for name in (USER_LINK, SYSTEM_LINK))
@@ -542,12 +614,12 @@ def _linked_roots() -> list[Path]:
     return [root for root in roots if "setup" in _load_state(root)]
 
 
-def _best_service() -> str:
+def _best_service(python: str) -> str:
     """Return the best available way to run the node: "system", "user" or "process".
 
     A system service is preferred, because its jobs cannot access the operator's files.
     """
-    if _has_systemd("system") and _can_be_root() and _is_public(sys.executable):
+    if _has_systemd("system") and _can_be_root() and _is_public(python):
         return "system"
     return "user" if _has_systemd("user") and _enable_linger() else "process"
 
@@ -644,6 +716,13 @@ def _write_atomically(path: Path, text: str, mode: int, owner: tuple[int, int] =
         os.fsync(file.fileno())
     os.replace(file.name, path)
     _sync_folder(path.parent)
+
+
+def _sync_file_system(folder: Path) -> None:
+    """Sync a folder's files, so that a power cut cannot empty them once they count as complete."""
+    # Prefer syncing one file system: syncing all hangs while an NFS server is down.
+    if not _succeeds("sync", "-f", str(folder)):
+        os.sync()
 
 
 def _sync_folder(folder: Path) -> None:

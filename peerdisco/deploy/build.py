@@ -24,6 +24,7 @@ from peerdisco.deploy.fetching import Fetcher
 from peerdisco.errors import PeerdiscoError
 from peerdisco.host.hardware.own_platform import own_platform
 from peerdisco.host.own_build import PACKAGES, own_build
+from peerdisco.host.uv import find_uv
 from peerdisco.jobpack import PYTHON
 
 IMPORTED = ("peerdisco.cli.start", "peerdisco.node.startup.daemon", "peerdisco.worker.__main__")
@@ -72,7 +73,8 @@ class Build:
         ]
         self.packages = tuple(packages)
         self.pins += filter(None, map(_pin, packages))
-        self._fetcher = Fetcher(self._folder, by_extra.get("packages", ["uv"]))
+        self._tools = by_extra.get("packages", ["uv"])
+        self._fetcher = Fetcher(self._folder, self._tools)
         direct_modules = (
             package_name(line).replace("-", "_") for line in self.requirements if ";" not in line
         )
@@ -110,6 +112,12 @@ class Build:
         libraries = metadata.distributions(path=[str(site)])
         files = dict(pair for library in libraries for pair in _files(library))
         return self._archive(site.relative_to(self._folder).parts[0], files, {})
+
+    def fetch_uv(self, platform: str) -> Path:
+        """Return the path of a uv program for a host, from this machine or from its index."""
+        if platform == own_platform() and (program := find_uv()):
+            return Path(program)
+        return self._fetcher.install(self._tools, [], PYTHON, platform).parents[2] / "bin/uv"
 
     def _archive(self, name: str, files: Files, texts: Mapping[str, bytes]) -> Path:
         path = self._folder / f"{name}.tar.gz"

@@ -19,6 +19,7 @@ from peerdisco.deploy.agent import START_TIMEOUT_S, HostAgent, StepFailed
 from peerdisco.deploy.build import package_name
 from peerdisco.deploy.target import NodeSetup, complete_setup, split_option
 from peerdisco.errors import PeerdiscoError
+from peerdisco.jobpack import PYTHON
 from peerdisco.node.joining.identity import SECRET_PATH
 
 LATER = "later"
@@ -30,13 +31,14 @@ def start_node(extras: str, libraries: str, *options: str) -> None:
     """Run this interpreter's build as the system service, and wait until the node is ready."""
     join = sys.stdin.read().strip()
     agent = HostAgent()
-    facts = agent.choose("system", "")
-    facts |= agent.survey("system", facts["root"])
+    python = str(Path(sys.base_prefix, f"bin/python{PYTHON}"))
+    facts = agent.choose("system", "", python, PYTHON, [])
+    facts |= agent.survey("system", facts["root"], python)
     wanted = NodeSetup(
         build=Path(sys.prefix).name,
         options=tuple(split_option(split_option(options, "--secret-file")[1], "--seeds")[1]),
         command=options,
-        python=str(Path(sys.base_prefix, "bin/python3")),
+        python=python,
         extras=tuple(sorted(extras.replace(",", " ").split())),
         packages=tuple(sorted(libraries.split(), key=package_name)),
     )

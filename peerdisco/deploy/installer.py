@@ -3,7 +3,7 @@
 This module is the `__main__` of the archive that `pack.py` writes.
 
 It installs the archive's build once, as a deployment would, and then runs that build's `peerdisco`.
-Like `agent.py`, it imports only the standard library.
+Like `agent.py`, it must run on Python 3.9 with only the standard library.
 """
 
 from __future__ import annotations
@@ -12,17 +12,14 @@ import fcntl
 import json
 import os
 import platform
-import shutil
 import sys
 import zipfile
 from contextlib import suppress
 from pathlib import Path
 
-from peerdisco.deploy.agent import PYTHON, USER_LINK, HostAgent, Json, StepFailed
+from peerdisco.deploy.agent import USER_LINK, HostAgent, Json, StepFailed, find_python, list_pythons
 
 ROOT = "~/.local/share/peerdisco-builds"
-OLDEST = (3, 11)
-NEWEST = (3, 15)
 
 
 class _Installer(HostAgent):
@@ -33,12 +30,27 @@ class _Installer(HostAgent):
         self._root = root
         self._archive = archive
 
-    def install(self, name: str, about: Json) -> str:
+    def choose_python(self, wanted: str, places: list[str]) -> str:
+        """Find or install a Python, preferably the cluster's, and return its version."""
+        installed = f"{self._root}/pythons/{wanted}/bin/python{wanted}"
+        found = find_python([installed, *list_pythons(wanted, places), sys.executable])
+        version, self._python = found or (wanted, installed)
+        if not found:
+            _say(f"downloading Python {wanted} with uv")
+            try:
+                self.install_python(wanted)
+            except StepFailed as error:
+                raise StepFailed(f"{error}\nInstall Python {wanted}, or uv to get it") from None
+        if version != wanted:
+            _say(f"this is Python {version}; jobs from Python {wanted} need that version here")
+        return version
+
+    def install(self, name: str, version: str, about: Json) -> str:
         """Install the build.
 
         Returns the reason why its C module is unavailable, or an empty string.
         """
-        if about["fits"] == [PYTHON, sys.platform, platform.machine()]:
+        if about["fits"] == [version, sys.platform, platform.machine()]:
             self.create(name)
             self._add(name, "own", "libraries")
             with suppress(StepFailed):  # if an import fails, the libraries are fetched instead
@@ -65,34 +77,22 @@ def main() -> None:
     """Install the build if necessary, and run `peerdisco` with the arguments."""
     with zipfile.ZipFile(sys.argv[0]) as archive:
         about = json.loads(archive.read("build.json"))
-        _choose_python(about["python"])
         root = Path(ROOT).expanduser()
-        folder = root / f"{about['id']}-py{PYTHON}-{platform.machine()}"
         root.mkdir(parents=True, exist_ok=True)
         with (root / "lock").open("a") as lock:  # machines may share a home
             fcntl.flock(lock, fcntl.LOCK_EX)
+            installer = _Installer(root, archive)
+            version = installer.choose_python(about["python"], about["places"])
+            folder = root / f"{about['id']}-py{version}-{platform.machine()}"
             if not (folder / "complete").exists():
                 _say(f"installing into {folder}")
-                installer = _Installer(root, archive)
-                if missing := installer.install(folder.name, about):
+                if missing := installer.install(folder.name, version, about):
                     _say(f"without the compiled module, jobs take more CPU time: {missing}")
                 installer.finish(folder.name)
             program = _link(root, folder / "bin/peerdisco")
     _say(f"installed as {program}")
     if sys.argv[1:]:
         os.execv(program, [str(program), *sys.argv[1:]])  # noqa: S606
-
-
-def _choose_python(wanted: str) -> None:
-    """Restart this script with the cluster's Python version, if that version is installed."""
-    if wanted == PYTHON:
-        return
-    other = shutil.which(f"python{wanted}")
-    if other and os.path.realpath(other) != os.path.realpath(sys.executable):
-        os.execv(other, [other, *sys.argv])  # noqa: S606
-    if not OLDEST <= sys.version_info[:2] <= NEWEST:
-        raise StepFailed(f"peerdisco does not run on Python {PYTHON}: install Python {wanted}")
-    _say(f"this is Python {PYTHON}; jobs from Python {wanted} need that version here")
 
 
 def _link(root: Path, program: Path) -> Path:

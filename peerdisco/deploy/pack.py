@@ -16,6 +16,7 @@ from typing import IO
 
 from peerdisco.deploy.build import Build
 from peerdisco.errors import PeerdiscoError
+from peerdisco.host.environments.interpreters import PLACES
 from peerdisco.host.hardware.own_platform import own_platform
 from peerdisco.jobpack import PYTHON
 
@@ -29,6 +30,7 @@ def pack(build: Build, file: IO[bytes]) -> None:
     about = {
         "id": build.id,
         "python": PYTHON,
+        "places": PLACES,
         "fits": [PYTHON, sys.platform, platform.machine()] if has_libraries else None,
         "requirements": build.requirements,
         "pins": build.pins,

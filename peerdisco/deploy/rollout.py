@@ -16,6 +16,7 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import NotFound, Refused, Unavailable
 from peerdisco.client.target import parse_http, parse_target
 from peerdisco.client.transport.session import Session, responds_at
+from peerdisco.deploy.python_change import PythonChange
 from peerdisco.deploy.ssh import HostFailed
 from peerdisco.deploy.target import Builds, NodeSetup, TargetHost, is_storing
 from peerdisco.errors import NoCluster, PeerdiscoError
@@ -60,6 +61,7 @@ class Rollout:
         self._pool = ThreadPoolExecutor(PARALLEL_HOSTS_MAX)
         self._waited_s = 0.0
         self._public: dict[str, Address | None] = {}
+        self._python_change: PythonChange | None = None
         self.cluster: Cluster | None = None
 
     def deploy(self, builds: Builds, *, upgrade: bool) -> None:
@@ -73,6 +75,8 @@ class Rollout:
         setup_of = {host: host.desired_setup(build_of[host], upgrade=upgrade) for host in build_of}
         changed = [host for host in setup_of if host.needs_restart(setup_of[host])]
         self._run_in_parallel(lambda host: host.install(build_of[host], setup_of[host].build))
+        if upgrade and changed:
+            self._check_python_change(changed)
         for target in self._healthy():
             if target.cluster and target.is_running and target not in changed:
                 target.done("start", "runs already")
@@ -223,8 +227,20 @@ class Rollout:
             if target.cluster not in ("", cluster_id):
                 target.fail("its node belongs to another cluster: --remove it from that first")
 
+    def _check_python_change(self, changed: list[TargetHost]) -> None:
+        """Stop before the first restart unless all hosts and schedules can use the new Python."""
+        self._python_change = change = PythonChange(self._reach_cluster(), changed)
+        if not change.old_pythons:
+            return
+        failed = [f"{host.host} has failed; see above" for host in self._targets if host.has_failed]
+        if problems := failed or change.list_schedule_problems():
+            heading = "no node was upgraded, because the upgrade changes their Python version:"
+            raise PeerdiscoError("\n".join([heading, *problems]))
+
     def _restart(self, target: TargetHost, setup: NodeSetup) -> None:
         self._wait([target], "start", lambda: self._why_unsafe([]), CALM_POLLS)
+        if change := self._python_change:
+            self._wait([target], "start", lambda: self._why_unsafe([]) or change.why_needed(target))
         target.start(setup)
         self._wait([target], "join", lambda: self._why_unsafe([target]), CALM_POLLS)
 

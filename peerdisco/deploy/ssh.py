@@ -22,8 +22,6 @@ from typing import IO, Any, NamedTuple
 
 from peerdisco.deploy import agent
 from peerdisco.errors import PeerdiscoError
-from peerdisco.host.environments.interpreters import PLACES
-from peerdisco.jobpack import PYTHON
 from peerdisco.security.host_names import Host
 
 CONNECT_TIMEOUT_S = 20
@@ -31,15 +29,11 @@ HELLO_TIMEOUT_S = 120.0
 CALL_TIMEOUT_S = 3600.0
 """The timeout of an agent call, long enough to install over a slow connection."""
 ERROR_LINES_MAX = 6
-PYTHONS = ("3.15", "3.14", "3.13", "3.12", "3.11")
 NO_PYTHON = 97
-"""The exit status of the remote command if the host has no suitable Python."""
+"""The exit status of the remote command if the host has no Python that can run the agent."""
 SSH_FAILED = 255
 
-_VERSION_CHECK = (
-    "import sys, venv; assert (3, 11) <= sys.version_info < (3, 16); "
-    'assert sys.implementation.name == "cpython" and "t" not in sys.abiflags'
-)
+_VERSION_CHECK = "import sys; assert sys.version_info >= (3, 9)"
 
 
 class HostFailed(PeerdiscoError):
@@ -170,7 +164,7 @@ class SshSession:
     """A connection to the agent on one host. Methods raise HostFailed.
 
     Args:
-        python: The interpreter on the host; empty to search for one, preferring our version.
+        python: An interpreter that may run the agent if the host has no `python3`, or "".
     """
 
     def __init__(self, ssh: Ssh, host: Host, python: str = "") -> None:
@@ -181,7 +175,6 @@ class SshSession:
         except BaseException:
             self._errors.close()
             raise
-        self._python = python
 
     def hello(self) -> None:
         """Send the agent's source to the host's waiting Python, and wait until it runs."""
@@ -237,11 +230,9 @@ class SshSession:
         name = self._host.name
         last_lines = "\n".join(text.splitlines()[-ERROR_LINES_MAX:]) or "no response"
         if status == NO_PYTHON:
-            what = f"{self._python} on {name} is no" if self._python else f"{name} has no"
             return HostFailed(
-                f"{what} Python {PYTHONS[-1]} to {PYTHONS[0]} with the module venv. Install one, "
-                f"preferably {PYTHON} as here (`apt install python3`, `dnf install python{PYTHON}` "
-                f"or `uv python install {PYTHON}`), or name one with --python"
+                f"{name} has no Python 3.9 or later to run the installation. Install one (`apt "
+                "install python3` or `dnf install python3`), or name one with --python"
             )
         if status != SSH_FAILED:
             return HostFailed(f"the connection to {name} has ended: {last_lines}")
@@ -261,20 +252,15 @@ class SshSession:
 
 
 def _remote_command(python: str) -> str:
-    """Build the command that finds a Python interpreter on the host.
+    """Build the command that finds a Python interpreter for the agent, and starts it.
 
     It is written so that any login shell can pass it to `sh`.
     """
-    names = [f"python{minor}" for minor in dict.fromkeys((PYTHON, *PYTHONS, "3"))]
-    # Prefer the system's Python: one on the PATH may belong to a short-lived environment.
-    places = '"$n" ' + " ".join(f'{place}/"$n"' for place in PLACES)
-    search = (
-        f'for n in {" ".join(names)}; do for p in /usr/bin/"$n" {places}; do t "$p"; done; done'
-    )
+    names = ["/usr/bin/python3", "python3", *(f"python{minor}" for minor in agent.PYTHONS), python]
     script = (
-        f't() {{ "$1" -I -c {shlex.quote(_VERSION_CHECK)} </dev/null >/dev/null 2>&1 && '
-        f'exec "$1" -I -c {shlex.quote(agent.BOOT)}; }}; '
-        f"{f't {shlex.quote(python)}' if python else search}; exit {NO_PYTHON}"
+        f"for p in {shlex.join(names)}; do "
+        f'"$p" -I -c {shlex.quote(_VERSION_CHECK)} </dev/null >/dev/null 2>&1 && '
+        f'exec "$p" -I -c {shlex.quote(agent.BOOT)}; done; exit {NO_PYTHON}'
     )
     return f"sh -c {shlex.quote(script)}"
 

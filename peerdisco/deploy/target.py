@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,7 @@ from peerdisco.deploy.agent import FIRST_BOOT, VARIABLES, digest
 from peerdisco.deploy.build import Build, package_name
 from peerdisco.deploy.ssh import HostFailed, HostKey, Ssh, SshSession, UnknownKey
 from peerdisco.errors import PeerdiscoError
+from peerdisco.host.environments.interpreters import PLACES
 from peerdisco.jobpack import PYTHON
 from peerdisco.security.host_names import Host
 from peerdisco.security.tokens import (
@@ -50,6 +52,7 @@ class DeployRequest:
     Attributes:
         options: The nodes' options. Without any, a deployed node keeps its own; it also keeps
             `python`, `extras` and `directory` unless they are given.
+        python_archive: A tar file of Python for the hosts that have none, or "" to use uv.
         keeps_options: Whether a deployed node keeps its options even if some are given.
         packages: Requirements to add to a host's packages; `without` names those to remove.
         variables: The text of the nodes' file of environment variables; None to keep theirs.
@@ -62,6 +65,7 @@ class DeployRequest:
     service: str = "auto"
     directory: str = ""
     python: str = ""
+    python_archive: str = ""
     extras: tuple[str, ...] | None = None
     options: tuple[str, ...] = ()
     keeps_options: bool = False
@@ -127,6 +131,11 @@ class TargetHost:
         self._connection: SshSession | None = None
         self._facts: dict[str, Any] = {}
 
+    @property
+    def python(self) -> str:
+        """The Python version of a new build on this host."""
+        return str(self._facts["python"])
+
     def begin(self, step: str, detail: str) -> None:
         """Report that a step is in progress, unless the same progress was just reported."""
         if (step, detail) != (self._step, self._detail):
@@ -155,23 +164,31 @@ class TargetHost:
             self.unknown_key = self._request.ssh.host_key(self.host)
             return
         request = self._request
-        facts = connection.call("choose", service=request.service, directory=request.directory)
+        facts = connection.call(
+            "choose",
+            service=request.service,
+            directory=request.directory,
+            python=request.python,
+            version=PYTHON,
+            places=PLACES,
+        )
         if facts["awaits_first_boot"]:  # the data volume may not be mounted yet
             raise HostFailed(
                 "cloud-init has not finished installing peerdisco: wait with `sudo cloud-init "
                 "status --wait` there. If that fails, read /var/log/cloud-init-output.log, and "
                 f"correct or delete {FIRST_BOOT}.conf"
             )
-        python = "" if request.python else facts["earlier_python"]
-        if python or facts["needs_root"]:
-            connection.call("become", python=python, as_root=facts["needs_root"])
+        if facts["needs_root"]:
+            connection.call("become_root")
             connection.hello()
-        facts |= connection.call("survey", service=facts["service"], root=facts["root"])
+        choices = {name: facts[name] for name in ("service", "root", "interpreter")}
+        facts |= connection.call("survey", **choices)
         self._facts = facts
         self.setup = msgspec.convert(facts["setup"], NodeSetup | None)
         self._set_identity(facts)
         self.is_running = facts["is_running"]
-        self.done("connect", f"{facts['system']}, Python {facts['python']}")
+        python = f"Python {self.python}" if facts["has_python"] else f"no Python {self.python} yet"
+        self.done("connect", f"{facts['system']}, {python}")
 
     def confirm_key(self) -> None:
         """Ask the operator about the host's unknown ssh key, and trust it or fail the host."""
@@ -248,10 +265,12 @@ class TargetHost:
         if name != new:
             self.done("install", f"keeps the build {name}; --upgrade replaces it by {new}")
             return
+        if not self._facts["has_python"]:
+            self._install_python(build)
         if name in self._facts["builds"]:
             self.done("install", f"has {_describe_build(build)} already")
             return
-        python = self._facts["python"]
+        python = self.python
         # `missing` stays None until a check passes. It then says why the C extension is absent.
         missing = None
         why = f"the local ones are not for Python {python} on {self._facts['system']}"
@@ -347,7 +366,7 @@ class TargetHost:
         return self._connection
 
     def _name_of(self, build: Build) -> str:
-        return f"{build.id}-py{self._facts['python']}-{digest(self._facts['interpreter'])[:4]}"
+        return f"{build.id}-py{self.python}-{digest(self._facts['interpreter'])[:4]}"
 
     def _packages(self) -> tuple[str, ...]:
         lines = (*(self.setup.packages if self.setup else ()), *self._request.packages)
@@ -359,6 +378,28 @@ class TargetHost:
         """Return the hash of the environment variables that the node should have, or ""."""
         text = self._request.variables
         return str(self._facts["variables"]) if text is None else text and digest(text)
+
+    def _describe_platform(self) -> str:
+        return f"{self._facts['system']} {self._facts['library']}"
+
+    def _install_python(self, build: Build) -> None:
+        """Install Python in the node's directory, from the operator's archive or with uv."""
+        install = partial(self._call, "install_python", version=self.python)
+        if archive := self._request.python_archive:
+            self.begin("install", f"sending Python {self.python}")
+            install(Path(archive), sent="archive")
+            return
+        self.begin("install", f"downloading Python {self.python} with uv")
+        try:
+            if self._facts["has_uv"]:
+                install()
+            else:
+                install(build.fetch_uv(self._describe_platform()), sent="uv")
+        except PeerdiscoError as error:
+            raise HostFailed(
+                f"it has no suitable Python, and cannot download one: {error}\nSend an archive of "
+                f"Python {self.python} with --python-archive, or install that version there"
+            ) from None
 
     def _send(self, build: Build, name: str, *, with_libraries: bool) -> None:
         """Recreate a build's folder on the host, and send it this installation's files."""
@@ -386,12 +427,16 @@ class TargetHost:
         except HostFailed as error:
             refusal = f"it cannot get {what}: {error}"
         self.begin("install", "the host could not fetch them; fetching them on this machine")
-        platform = f"{self._facts['system']} {self._facts['library']}"
         try:
-            archive = build.fetched_archive(wanted, self._facts["python"], platform)
+            archive = build.fetched_archive(wanted, self.python, self._describe_platform())
         except PeerdiscoError as error:
+            advice = (
+                f"\nIf one of {', '.join(build.packages)} has no build for Python {self.python}, "
+                "choose another version with --with NAME==VERSION, or remove it with --without NAME"
+            )
             raise HostFailed(
                 f"{refusal}\nThis machine cannot fetch the libraries either: {error}"
+                f"{advice if build.packages else ''}"
             ) from None
         self._send(build, name, with_libraries=has_libraries)  # start afresh after the failed fetch
         self._unpack(name, archive)

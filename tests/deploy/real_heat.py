@@ -53,6 +53,7 @@ def test_the_stack_has_what_a_cluster_needs_and_opens_nothing_else(heat):
     secret = settings_of(worker)["secret"]
     ClusterSecret(bytes.fromhex(secret))
     common = {"source": source, "extras": "data,packages", "libraries": libraries}
+    common["python"] = "3.14"
     common |= {"secret": secret, "seeds": ",".join(addresses[:3]), "join": "<join>"}
     assert common | {"volume": "none", "options": "--ephemeral"} == settings_of(worker)
     ((hosts, policy),) = [(key, group["policy"]) for key, group in state["server_groups"].items()]
@@ -89,6 +90,7 @@ def test_invalid_parameters_are_refused_before_anything_is_created(heat):
         ("source", PARAMETERS["source"] + "\n"),
         ("libraries", "s3fs\nvolume=none"),
         ("libraries", "--index-url=x"),
+        ("python", "3.11"),
         ("extras", "data\n"),
         ("image", "Debian 13"),
         ("storage_nodes", "2"),

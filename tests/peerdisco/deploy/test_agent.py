@@ -11,7 +11,7 @@ def survey(root, file):
     (root / file).parent.mkdir(exist_ok=True)
     (root / file).touch()
     agent = HostAgent()
-    facts = agent.survey("process", str(root))
+    facts = agent.survey("process", str(root), "")
     agent._lock.close()
     return facts
 

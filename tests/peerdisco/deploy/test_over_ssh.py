@@ -219,7 +219,8 @@ def shrink(net, system, user, plain):
     assert removed.status == 0, removed.text
     assert removed.summary["verdict"]["headline"].startswith("1 node alive;")
     assert nodes_on(system) == nodes_on(user) == []
-    for folder in ("opt", "var/lib", "etc/systemd/system", "usr/local/bin"):
+    assert not (system.folder / "opt/peerdisco").exists()
+    for folder in ("var/lib", "etc/systemd/system", "usr/local/bin"):
         assert list((system.folder / folder).iterdir()) == []
     kept = net.peerdisco("ddfs", "cat", "kept").stdout
     assert kept == (net.operator.folder / "etc/hosts").read_text()
@@ -260,7 +261,7 @@ def test_each_host_says_why_it_cannot_be_used(net):
     assert outcome.last("node1")["fingerprint"] == unknown.fingerprint
     assert "is not the one that ssh knows" in outcome.last("node2")["detail"]
     assert "ssh-copy-id" in outcome.last("node3")["detail"]
-    assert "is no Python 3.11 to" in outcome.last("node4")["detail"]
+    assert "/bin/false is not CPython 3.14 or" in outcome.last("node4")["detail"]
     assert net.known_hosts.read_text() == known
 
     accepted = ("--accept-host-key", unknown.fingerprint)
