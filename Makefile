@@ -147,7 +147,7 @@ wheel: ## Build the wheel in dist/.
 	@.ci/make-wheel "$(PYTHON)" "$(WHEELS)"
 
 LOCK = $(BIN)/uv pip compile -q --universal --generate-hashes --no-emit-index-url \
-  --no-emit-find-links --no-header --python-version 3.11 --upgrade
+  --no-emit-find-links --no-header --python-version 3.14 --upgrade
 
 lock: $(STAMP) ## Upgrade the locked versions of the dependencies and the linters.
 	$(LOCK) --group dev pyproject.toml -o requirements.lock

@@ -16,9 +16,9 @@ import sys
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-if not (3, 11) <= sys.version_info[:2] <= (3, 15) or "free-threading" in sys.version:
+if not (3, 14) <= sys.version_info[:2] <= (3, 15) or "free-threading" in sys.version:
     raise ImportError(
-        "peerdisco needs CPython 3.11 to 3.15 with the GIL; this is Python "
+        "peerdisco needs CPython 3.14 or 3.15 with the GIL; this is Python "
         + sys.version.replace("\n", " ")
     )
 

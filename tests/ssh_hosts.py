@@ -40,7 +40,10 @@ set -e
 name=$2 python=$3 closed=$4
 mount --bind "$1" /srv
 shift 4
-case $python in /opt/*) (umask 022; mkdir -p "/srv$python"); mount --bind "$python" "/srv$python" ;; esac
+case $python in /opt/*)
+    (umask 022; mkdir -p "/srv$python")
+    mount --bind "$python" "/srv$python"
+esac
 if [ -n "$closed" ]; then
     # An empty folder covers it, in these mounts only. The shell stays in the covered one.
     cd "$closed"

@@ -109,7 +109,7 @@ def find_python(minor):
         version, path = subprocess.check_output([name, "-c", code], text=True).split(maxsplit=1)
         if version == minor:
             return path.strip()
-    return pytest.skip(f"this machine has no Python {minor}")
+    return pytest.skip(f"needs Python {minor}")
 
 
 def _of_workers(minor):

@@ -64,7 +64,7 @@ class NativeBuild(BuildHookInterface):  # type: ignore[type-arg]  # its own conf
             reason.unlink(missing_ok=True)
             build_data["pure_python"] = False
             if version == "standard":
-                build_data["tag"] = f"cp311-abi3-{platform_tag(library)}"
+                build_data["tag"] = f"cp314-abi3-{platform_tag(library)}"
         build_data["artifacts"].append(f"{FOLDER}/{REASON if failure else LIBRARY}")
 
 

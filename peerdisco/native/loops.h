@@ -1,17 +1,11 @@
 /* What the files of the module share. `Loops` in __init__.py says what each function does.
 
-   Only the stable interface of CPython 3.11 is needed, so one file serves all later ones. */
+   Only the stable interface of CPython 3.14 is needed, so one file serves all later ones. */
 
-#define Py_LIMITED_API 0x030B0000
-#define PY_SSIZE_T_CLEAN
+#define Py_LIMITED_API 0x030E0000
 #include <Python.h>
 #include <stdint.h>
 #include <string.h>
-
-/* In the headers of 3.12 and early 3.13 these take no reference, which 3.11 needs (gh-134989). */
-#undef Py_RETURN_NONE
-#undef Py_RETURN_TRUE
-#undef Py_RETURN_FALSE
 
 /* Counts and sizes are not checked for what would overflow fewer bits. */
 _Static_assert(sizeof(Py_ssize_t) == 8, "the module needs a machine of 64 bits");

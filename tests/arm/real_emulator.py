@@ -26,7 +26,7 @@ from peerdisco.jobpack import PYTHON
 pytestmark = pytest.mark.timeout(900)
 
 ARM = Path(os.environ["ARM"])
-ARM_PYTHON = ARM / f"arm64/usr/bin/python{PYTHON}"
+ARM_PYTHON = ARM / f"python/bin/python{PYTHON}"
 MACHINES = {"x86_64", "aarch64"}
 WAIT_S_MAX = 180
 FILES = 6

@@ -12,10 +12,10 @@ import sys
 import time
 import uuid
 
-from peerdisco.jobpack import PYTHON
+from tests import conda_python
 from tests.deploy import debian
 from tests.deploy.machines import NETWORK
-from tests.deploy.virtual_machine import SUITES
+from tests.deploy.virtual_machine import SUITE
 from tests.wheels import build_wheel
 
 PACKAGES = ("linux-image-cloud-amd64", "systemd-sysv", "udev", "dbus", "iproute2", "procps")
@@ -54,6 +54,8 @@ done >files/debs/Packages
 echo "deb [trusted=yes] $FILES/debs ./" >root/etc/apt/sources.list
 printf '[global]\nno-index=1\nfind-links=%s/wheels/\ntrusted-host=%s\n' "$FILES" "$HUB" \
     >root/etc/pip.conf
+mkdir root/etc/uv
+echo "python-downloads-json-url = '$FILES/downloads.json'" >root/etc/uv/uv.toml
 systemctl --root root mask timers.target getty.target e2scrub_reap systemd-logind
 sed -i /pam_systemd/d root/etc/pam.d/common-session
 rm root/boot/initrd.img-*
@@ -64,19 +66,23 @@ rm -r root
 
 
 class Image:
-    """The image, and the files that its machines can download: wheels and a Git repository."""
+    """The image, and the files that its machines can download: Python, wheels and a repository."""
 
     def __init__(self, folder):
         self.folder = folder
         (wheels := folder / "files/wheels").mkdir(parents=True)
-        archive = debian.root_archive(PACKAGES, SUITES[PYTHON], downloads=("python3-venv",))
+        archive = debian.root_archive(PACKAGES, SUITE, downloads=("python3-venv", "curl"))
         debian.run_isolated(_IMAGE, folder, ARCHIVE=archive, FILES=FILES, HUB=HUB)
-        debian.wheels(wheels, PYTHON)
+        debian.wheels(wheels)
         build_wheel(wheels, "tiny", "1.0")
         pip = [sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "--no-build-isolation"]
         subprocess.run([*pip, "-w", folder / "files", debian.REPOSITORY], check=True)
         (wheel,) = folder.glob("files/peerdisco-*.whl")
         self.wheel = f"{FILES}/{wheel.name}"
+        (folder / "files/python.tar.gz").symlink_to(conda_python.make_archive())
+        self.python = f"{FILES}/python.tar.gz"
+        downloads = json.dumps(conda_python.describe_download(self.python))
+        (folder / "files/downloads.json").write_text(downloads)
         self.commit = f"git+{FILES}/source.git@{self._publish_commit()}"
 
     def _publish_commit(self):

@@ -19,10 +19,10 @@ from tests.ssh_hosts import UNSHARE
 
 REPOSITORY = Path(__file__).parents[2]
 KEPT = REPOSITORY / "build/deployments"
-SUITE, PYTHON = "trixie", "3.13"
+SUITE = "trixie"
 BARE = ("openssh-server", "python3")
-SLIM = ("python3-venv", "python-is-python3", "curl", "tini", "passwd")
-FULL = (*SLIM, "gcc", "python3-dev", "slurmctld", "slurmd", "slurm-client", "munge", "procps")
+SLIM = ("curl", "tini", "passwd")
+FULL = (*SLIM, "gcc", "libc6-dev", "slurmctld", "slurmd", "slurm-client", "munge", "procps")
 
 AWAIT = """
 await() {
@@ -43,6 +43,9 @@ unpack() {
     cp -rL "$WHEELS" "$2/wheels"
     chmod -R a+rX "$2/wheels"
     printf '[global]\\nno-index=1\\nfind-links=/wheels\\n' >"$2/etc/pip.conf"
+}
+add_python() {
+    tar -C "$1/usr/local" --strip-components 1 -xf "$PYTHON_ARCHIVE"
 }
 equip() {
     mount -t proc proc "$1/proc"
@@ -88,14 +91,14 @@ def root_archive(packages, suite=SUITE, downloads=()):
     return archive
 
 
-def wheels(folder, python=PYTHON):
+def wheels(folder):
     """Fetch all that pip needs to install peerdisco with the image's extras on such a system."""
     about = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())
     with tempfile.TemporaryDirectory() as scratch:
         build = Build(image_extras(), Path(scratch))
     wanted = build.pins + build.requirements + about["build-system"]["requires"]
     pip = [sys.executable, "-m", "pip", "download", "--quiet", "--only-binary", ":all:"]
-    subprocess.run([*pip, "--python-version", python, "--dest", folder, *wanted], check=True)
+    subprocess.run([*pip, "--dest", folder, *wanted], check=True)
     return folder
 
 

@@ -39,12 +39,13 @@ ip address add 198.51.100.2/24 dev eth0; ip link set eth0 up; ip route add defau
 """
 WITHOUT_DOWNLOADS = f"""
 install_packages() {{ true; }}
+install_python() {{ true; }}
 install_build() {{
     mkdir -p $ROOT && touch $ROOT/lock && python{PYTHON} -m venv --clear --without-pip $BUILD &&
         /usr/bin/cp -a /srv/site/. $BUILD/lib/python{PYTHON}/site-packages
 }}
 """
-"""Replaces the two steps that need a package index, which `real_cloud_init.py` tests."""
+"""Replaces the steps that need a network, which `real_cloud_init.py` tests."""
 
 
 class PrivateNetwork:

@@ -15,17 +15,12 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from peerdisco.jobpack import PYTHON
 from tests.deploy.cloud_machine import WAIT_S, CloudMachine, Image
 from tests.deploy.dockerfiles import DEPLOY
 from tests.deploy.machines import NETWORK, Network
 from tests.deploy.stacks import Heat, servers_by_name, settings_of
-from tests.deploy.virtual_machine import SUITES
 
-pytestmark = [
-    pytest.mark.timeout(2 * 3600),
-    pytest.mark.skipif(PYTHON not in SUITES, reason=f"needs Python {' or '.join(SUITES)}"),
-]
+pytestmark = pytest.mark.timeout(2 * 3600)
 
 SCRIPT = "/var/lib/cloud/scripts/per-boot/peerdisco"
 SETTINGS = "/etc/peerdisco/first-boot.conf"
@@ -139,7 +134,11 @@ def start_in_namespace(cloud, server):
 def test_a_server_of_the_heat_template_runs_jobs_and_keeps_its_data(cloud, image, tmp_path):
     with closing(Heat(tmp_path)) as heat:
         stack = heat.create(
-            source=image.wheel, workers="1", extras="fsspec", libraries="tiny>=1,<2"
+            source=image.wheel,
+            python=image.python,
+            workers="1",
+            extras="fsspec",
+            libraries="tiny>=1,<2",
         )
     assert "CREATE_COMPLETE" == stack["status"], stack["reason"]
     name = "demo-storage-0"

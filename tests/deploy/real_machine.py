@@ -17,16 +17,9 @@ import pytest
 
 import peerdisco
 from peerdisco import DDFS, Job, PeerdiscoError
-from peerdisco.jobpack import PYTHON
-from tests.deploy.virtual_machine import BOOT_S_MAX, SUITES, Machine
+from tests.deploy.virtual_machine import BOOT_S_MAX, Machine
 
-pytestmark = [
-    pytest.mark.timeout(3 * 3600),
-    pytest.mark.skipif(PYTHON not in SUITES, reason=f"needs Python {' or '.join(SUITES)}"),
-    # If a power cut resets a connection just before its handshake, the ssl module of Python 3.11.2
-    # leaves the socket to the garbage collector. Such a socket has no remote address.
-    pytest.mark.filterwarnings("ignore:unclosed .*WatchedTlsSocket(?!.*raddr):ResourceWarning"),
-]
+pytestmark = pytest.mark.timeout(3 * 3600)
 
 CUTS = int(os.environ.get("POWER_CUTS") or 20)
 LIMIT_MB = 700

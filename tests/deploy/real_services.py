@@ -13,13 +13,15 @@ import sys
 
 import pytest
 
+from peerdisco.jobpack import PYTHON
+from tests import conda_python
 from tests.deploy import debian
 from tests.deploy.dockerfiles import instructions
 from tests.wheels import build_wheel
 
 pytestmark = pytest.mark.timeout(1800)
 
-# Debian's Python stands in for the two official base images, which no registry is asked for.
+# Debian with conda-forge's Python stands in for the two official base images.
 IMAGE = """
 mount -t tmpfs tmpfs /sys/fs/cgroup
 for folder in /run /var/lib /var/tmp /var/cache; do mount -t tmpfs tmpfs $folder; done
@@ -27,6 +29,7 @@ b() { buildah --root "$PWD/images" --runroot "$PWD/run" --storage-driver vfs "$@
 base() {
     made=$(b from scratch)
     unpack "$1" "$(b mount "$made")"
+    add_python "$(b mount "$made")"
     b config --env PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin "$made"
     b commit --quiet --rm "$made" "$2" >&2
 }
@@ -60,6 +63,7 @@ echo stopped
 
 SLURM = """
 unpack "$FULL" root
+add_python root
 equip root
 mkdir root/source
 mount --bind -o ro "$SOURCE" root/source
@@ -72,6 +76,7 @@ printf '127.0.0.1 localhost\\n10.78.0.1 box\\n' >/etc/hosts
 mkdir /tmp/source
 cp -r /source/{LICENSE,README.md,pyproject.toml,common,dht_storage,election,gossip} /tmp/source
 cp -r /source/{peerdisco,simulations,webui} /tmp/source
+PATH=/usr/local/bin:$PATH
 python -m venv /opt/peerdisco
 /opt/peerdisco/bin/pip install --quiet /tmp/source >&2
 
@@ -136,7 +141,7 @@ echo "10.78.0.1 $(cat root/etc/ssh/ssh_host_ed25519_key.pub)" >known
 echo KEY=hush >variables
 printf 'no-index = true\\nfind-links = ["%s"]\\n' "$WHEELS" >uv.toml
 UV_CONFIG_FILE=uv.toml "$OPERATOR" -m peerdisco deploy ada@10.78.0.1 -i key --known-hosts known \\
-    --extras none --with tiny --env-file variables >&2
+    --python-archive "$PYTHON_ARCHIVE" --extras none --with tiny --env-file variables >&2
 chroot root runuser -u ada -- /home/ada/.local/share/peerdisco/current/bin/python -c '
 import os, peerdisco, sys, tiny
 print(*peerdisco.map(lambda _: f"{sys.version[:4]} {tiny.__version__} {os.getenv("KEY")}", [0]))'
@@ -153,7 +158,8 @@ def variables(tmp_path_factory):
         "SLIM": debian.root_archive(debian.SLIM),
         "BARE": debian.root_archive(debian.BARE),
         "OPERATOR": sys.executable,
-        "PYTHON": debian.PYTHON,
+        "PYTHON": PYTHON,
+        "PYTHON_ARCHIVE": conda_python.make_archive(),
         "SOURCE": debian.REPOSITORY,
         "WHEELS": wheels,
     }
@@ -191,5 +197,5 @@ def test_a_slurm_node_leaves_the_cluster_when_cancelled_or_near_its_time_limit(v
     ] == said.splitlines()
 
 
-def test_a_host_with_another_python_and_no_index_gets_its_wheels_from_here(variables, folder):
-    assert f"{debian.PYTHON} 1.0 hush\n" == debian.run_isolated(BARE_HOST, folder, **variables)
+def test_a_host_with_an_old_python_and_no_index_gets_everything_from_here(variables, folder):
+    assert f"{PYTHON} 1.0 hush\n" == debian.run_isolated(BARE_HOST, folder, **variables)

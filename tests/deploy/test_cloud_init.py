@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import subprocess
+import sys
 import threading
 import zipfile
 from functools import partial
@@ -12,10 +13,13 @@ from http.server import HTTPServer, SimpleHTTPRequestHandler
 
 import pytest
 
+from peerdisco.jobpack import PYTHON
+from tests import conda_python
 from tests.deploy.user_data import USER_DATA, render
 
 EC2_BYTES_MAX = 16 << 10
 WHEEL = "peerdisco-1-py3-none-any.whl"
+INSTALL_BUILD = f"interpreter={sys.executable}; install_build"
 VALID = {"source": "https://files.example/peerdisco.whl", "join": "pd1.x", "volume": "none"}
 
 
@@ -91,6 +95,8 @@ def test_settings_are_never_expanded(tmp_path):
         ("extras", "data]"),
         ("libraries", "s3fs --pre"),
         ("libraries", "s3fs;pwd"),
+        ("python", "3.13"),
+        ("python", "python.tar.gz"),
         ("join", ""),
         ("secret", "both"),
         ("volume", "<volume>"),
@@ -133,7 +139,7 @@ def test_a_resumed_setup_recognizes_its_mounted_volume_under_another_name(tmp_pa
 
 def test_a_failed_download_does_not_log_credentials(tmp_path, wheel_server):
     source = f"http://ada:hidden@{wheel_server}/missing/{WHEEL}?signature=hidden"
-    done = run_functions(tmp_path, "install_build", source=source)
+    done = run_functions(tmp_path, INSTALL_BUILD, source=source)
     assert 1 == done.returncode
     assert f"404 while getting http://{wheel_server}/missing/{WHEEL}" in done.stdout
     assert "hidden" not in done.stdout + done.stderr
@@ -141,7 +147,15 @@ def test_a_failed_download_does_not_log_credentials(tmp_path, wheel_server):
 
 def test_the_installation_does_not_record_credentials(tmp_path, wheel_server):
     source = f"http://ada:hidden@{wheel_server}/{WHEEL}?signature=hidden"
-    done = run_functions(tmp_path, "install_build", source=source)
+    done = run_functions(tmp_path, INSTALL_BUILD, source=source)
     assert 0 == done.returncode, done.stdout + done.stderr
     (origin,) = tmp_path.glob("opt/**/peerdisco-1.dist-info/direct_url.json")
     assert f"http://{wheel_server}/{WHEEL}" == json.loads(origin.read_text())["url"]
+
+
+def test_python_is_installed_from_an_archive_even_after_an_interrupted_attempt(tmp_path):
+    (leftover := tmp_path / f"opt/pythons/first-boot/bin/python{PYTHON}").parent.mkdir(parents=True)
+    leftover.symlink_to(sys.executable)
+    commands = 'install_python && "$interpreter" -c "import sys; print(sys.prefix)"'
+    done = run_functions(tmp_path, commands, python=conda_python.make_archive().as_uri())
+    assert f"{tmp_path}/opt/pythons/first-boot/python\n" == done.stdout, done.stderr

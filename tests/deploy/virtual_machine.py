@@ -14,12 +14,11 @@ from contextlib import suppress
 
 from peerdisco import PeerdiscoError, connect
 from peerdisco.host.free_ports import free_ports
-from peerdisco.jobpack import PYTHON
+from tests import conda_python
 from tests.deploy import debian
 from tests.wheels import build_wheel
 
-SUITES = {"3.11": "bookworm", "3.13": "trixie"}
-"""The Debian whose Python is ours, so that it runs our jobs."""
+SUITE = "bookworm"
 PACKAGES = ("linux-image-cloud-amd64", "systemd-sysv", "udev", "dbus", "iproute2", "procps")
 PACKAGES += ("openssh-server", "python3-venv", "libeatmydata1")
 BOOT_S_MAX = 900
@@ -63,7 +62,7 @@ class Machine:
         self._folder, self._qemu = folder, None
         self._ssh, self._http = free_ports("127.0.0.1", 2)
         self._peer = None
-        archive = debian.root_archive(PACKAGES, SUITES[PYTHON])
+        archive = debian.root_archive(PACKAGES, SUITE)
         debian.run_isolated(_IMAGE, folder, ARCHIVE=archive, SSH=str(self._ssh))
 
     def boot(self):
@@ -143,6 +142,7 @@ class Machine:
         (self._folder / "uv.toml").write_text(f'find-links = ["{wheels}"]\n')
         words = [sys.executable, "-m", "peerdisco", "deploy", f"root@127.0.0.1:{self._ssh}"]
         words += ["-i", "key", "--known-hosts", "known", "--extras", "none", "--with", "tiny"]
+        words += ["--python-archive", conda_python.make_archive()]
         words += ["--env-file", "variables", "--", "--advertise", "127.0.0.1"]
         words += ["--http", f"0.0.0.0:{self._http}", "--slots", "1"]
         variables = {"XDG_CONFIG_HOME": str(self._folder), "UV_CONFIG_FILE": "uv.toml"}

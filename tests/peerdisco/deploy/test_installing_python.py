@@ -70,5 +70,7 @@ def test_the_installer_archive_runs_on_debians_python_and_installs_ours(net):
 
     add_downloads(host)
     shutil.copy(build.fetch_uv(own_platform()), host.folder / "bin/uv")
-    assert f"Python {PYTHON}" in host.run(*command).stdout
+    installed = host.run(*command)
+    assert f"-py{PYTHON}-" in installed.stderr
+    assert installed.stdout.startswith("peerdisco ")
     assert "downloading" not in host.run(*command).stderr

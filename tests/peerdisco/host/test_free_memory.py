@@ -89,7 +89,9 @@ HOLDERS = {
     "memory": "held = b'x' * size",
     "forks": f"held = b'x' * size; pipe = os.pipe(); {FORKED}",
     "tmpfs": f"file = tempfile.TemporaryFile(dir='/dev/shm'); {WRITTEN}",
-    "memfd": f"file = open(os.memfd_create('x'), 'wb'); {WRITTEN}",
+    # Some builds of Python lack os.memfd_create.
+    "memfd": "import ctypes; file = open(ctypes.CDLL(None).memfd_create(b'x', 0), 'wb'); "
+    f"{WRITTEN}",
     "mapped and open": f"file = tempfile.TemporaryFile(dir='/dev/shm'); {WRITTEN}; "
     "held = mmap.mmap(file.fileno(), size); held.find(b'y')",
 }
@@ -98,8 +100,6 @@ HOLDERS = {
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
 @pytest.mark.parametrize("holding", HOLDERS.values(), ids=HOLDERS)
 def test_memory_shared_within_a_process_tree_counts_once(holding):
-    if "memfd_create" in holding and not hasattr(os, "memfd_create"):
-        pytest.skip("this machine's Python was built without memfd_create")
     program = f"import mmap, os, tempfile; size = {30 * MIB}; {holding}; print(flush=True); input()"
     command = ["sh", "-c", '"$0" -c "$1"; true', sys.executable, program]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as shell:

@@ -49,7 +49,7 @@ def test_with_a_compiler_the_wheel_is_for_one_platform_and_all_releases_of_pytho
     name, about = install(checkout)
     assert "" == about["native_missing"]
     assert own_build() == about["build"]
-    assert "-cp311-abi3-" in name
+    assert "-cp314-abi3-" in name
     assert not name.endswith("-any.whl")
 
 
@@ -79,26 +79,3 @@ def test_a_failure_leaves_what_another_python_has_compiled_in_the_same_checkout(
 def test_the_compiler_has_nothing_to_warn_about(tmp_path, monkeypatch):
     monkeypatch.setattr(build, "FLAGS", (*build.FLAGS, "-Werror"))
     assert "" == build.compile_loops(ROOT / build.FOLDER, tmp_path / "loops.so")
-
-
-NEWER_HEADER = "#include_next <Python.h>\n" + "".join(
-    f"#undef Py_RETURN_{name.upper()}\n#define Py_RETURN_{name.upper()} return Py_{name}\n"
-    for name in ("None", "True", "False")
-)
-MANY_CALLS = """
-import loops
-for _ in range(100_000):
-    loops.Counts().add([], []), loops.Counts().add([{}], [0])
-    loops.labels([{}], 1), loops.combine(print, {}, [], [], [], 0, print)
-"""
-
-
-def test_a_module_that_a_newer_python_has_compiled_does_not_free_the_constants(
-    tmp_path, monkeypatch
-):
-    """Since 3.12 None, True and False are immortal, and its headers do not count references."""
-    monkeypatch.setattr(build, "FLAGS", (*build.FLAGS, "-O0"))  # compiles faster
-    (tmp_path / "Python.h").write_text(NEWER_HEADER)
-    library = tmp_path / build.LIBRARY
-    assert "" == build.compile_loops(ROOT / build.FOLDER, library, f"cc -I{tmp_path}")
-    subprocess.run([sys.executable, "-c", MANY_CALLS], cwd=tmp_path, check=True)

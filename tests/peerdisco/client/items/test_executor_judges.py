@@ -1,6 +1,7 @@
 """The Executor, judged by CPython's tests of `concurrent.futures` and by Dask.
 
-CPython's tests are imported from the interpreter's package `test`. These cannot apply:
+CPython's tests are imported from the interpreter's package `test`, or from Debian's package.
+These cannot apply:
 
 - Those in `NOT_APPLICABLE`, each with its reason.
 - The rest of `ThreadPoolExecutorTest`, `ThreadPoolShutdownTest`, `ThreadPoolWaitTests`,
@@ -12,6 +13,7 @@ CPython's tests are imported from the interpreter's package `test`. These cannot
 """
 
 import gc
+import glob
 import importlib
 import sys
 import time
@@ -43,6 +45,8 @@ PACKAGE = "test.test_concurrent_futures"
 
 
 def cpython(name, module):
+    # Many builds have only `test.support`, and leave out the tests.
+    importlib.import_module("test").__path__.extend(glob.glob("/usr/lib/python3.*/test"))
     package = importlib.import_module(PACKAGE)
     is_split = hasattr(package, "__path__")
     return getattr(importlib.import_module(f"{PACKAGE}.{module}") if is_split else package, name)
@@ -53,10 +57,7 @@ def cases():
         suites = [cpython(name, module) for name, module in SUITES.items()]
         pools = cpython("ProcessPoolExecutorTest", "test_process_pool")
     except ImportError:
-        # Debian has a package of them; other builds leave them out for good.
-        is_debian = sys.base_prefix == "/usr"
-        reason = "needs CPython's tests" if is_debian else "this machine's Python has no tests"
-        return [pytest.param(None, "", marks=pytest.mark.skip(reason))]
+        return [pytest.param(None, "", marks=pytest.mark.skip("needs CPython's tests"))]
     found = [(suite, name) for suite in suites for name in dir(suite) if name.startswith("test_")]
     return [
         pytest.param(suite, name, id=f"{suite.__name__}.{name}")
