@@ -1,7 +1,7 @@
 """Inspects the bytecode of users' functions, to find which names they use and how.
 
 This is the only module that depends on bytecode instructions, so check it when a new Python version
-is released. For example, since Python 3.13 one instruction may load or store two variables.
+is released. For example, one instruction may load or store two variables.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from itertools import pairwise, takewhile
 from types import CodeType, FunctionType, TracebackType
 
 INCIDENTAL = frozenset({"__firstlineno__", "__static_attributes__"})
-"""Class attributes, added by Python 3.13, that can differ between equal classes.
+"""Class attributes that can differ between equal classes.
 
 One holds the class's line number, and the other lists attribute names in an unpredictable order.
 """
@@ -160,9 +160,7 @@ def members_read(function: FunctionType, position: int) -> set[str] | None:
             is_load = step.opname.startswith(("LOAD_FAST", "LOAD_DEREF", "STORE_FAST_LOAD"))
             if not is_load or variable not in _operands(step):
                 continue
-            is_key = following.opname == "LOAD_CONST" and (
-                third.opname == "BINARY_SUBSCR" or third.argrepr == "[]"
-            )
+            is_key = following.opname == "LOAD_CONST" and third.argrepr == "[]"
             if _operands(step)[-1] != variable or not (is_key or _reads_attribute(following)):
                 return None
             names.add(str(following.argval))
@@ -195,7 +193,7 @@ def passes_self_on(method: FunctionType) -> bool:
             if not step.opname.startswith(("LOAD_FAST", "LOAD_DEREF")):
                 continue
             loaded = _operands(step)
-            if following.opname.endswith(("_ATTR", "_METHOD")):
+            if following.opname.endswith("_ATTR"):
                 loaded = loaded[:-1]  # The last variable is loaded only to access an attribute.
             if not set(loaded).isdisjoint(self_name):
                 return True
@@ -223,7 +221,7 @@ def _operands(step: dis.Instruction) -> tuple[object, ...]:
 
 
 def _reads_attribute(step: dis.Instruction) -> bool:
-    return step.opname in ("LOAD_ATTR", "LOAD_METHOD")
+    return step.opname == "LOAD_ATTR"
 
 
 def _assigns(step: dis.Instruction) -> bool:

@@ -11,7 +11,7 @@ STABLE_PACKAGES = frozenset(
     {"builtins", "collections", "copyreg", "datetime", "decimal", "functools", "operator"}
     | {"_operator", "types", "uuid", "zoneinfo", "pyarrow", "msgspec", *OURS}
 )
-"""The packages whose objects have the same pickles in Python 3.11 to 3.15."""
+"""The packages whose objects have the same pickles on every supported Python."""
 STABLE_HELPERS = frozenset({"cloudpickle"})
 """Packages whose functions only rebuild objects, such as methods.
 

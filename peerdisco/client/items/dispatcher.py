@@ -209,9 +209,7 @@ class Dispatcher:
     def _ensure_threads(self) -> None:
         """Start the sender thread and the open job's reader thread, unless they are running.
 
-        This runs in the caller's thread, because early releases of Python 3.12 cannot start threads
-        during exit. If Ctrl-C prevents a new thread from being registered, that thread exits at
-        once.
+        If Ctrl-C prevents a new thread from being registered, that thread exits at once.
         """
         if self._sender is None:
             _running.add(self, ends_with_us=self._cluster.ends_with_us)

@@ -93,7 +93,7 @@ class TablePattern(str):
     """
 
 
-class NamedPath(type(Path())):  # type: ignore[misc]  # Python 3.11 cannot subclass `Path` itself.
+class NamedPath(Path):
     """The absolute path of a local file that a job knows by another name, `input_name`."""
 
     input_name = ""

@@ -135,7 +135,7 @@ class Tools:
     def _tls_context(self, url: str) -> ssl.SSLContext:
         """Make a TLS context that trusts the same servers as uv, with uv's client certificate."""
         context = ssl.create_default_context(cafile=self._variables.get("SSL_CERT_FILE"))
-        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13 is stricter than pip and uv
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python is stricter than pip and uv
         if certificate := self._variables.get("SSL_CLIENT_CERT"):
             context.load_cert_chain(certificate)
         parts = urlsplit(url)

@@ -184,11 +184,10 @@ def _lines(given: Iterable[str], records: Iterable[Any]) -> str:
 
 
 def _csv(cells: Sequence[Sequence[str]]) -> list[str]:
-    # With `\n` as its line end, a writer leaves a `\r` in a field unquoted before Python 3.13.
     lines: list[str] = []
-    writer = csv.writer(SimpleNamespace(write=lines.append), lineterminator="\r\n")
+    writer = csv.writer(SimpleNamespace(write=lines.append), lineterminator="\n")
     writer.writerows(zip(*cells, strict=True))
-    return [f"{line[:-2]}\n" for line in lines]
+    return lines
 
 
 def _json_line(row: Sequence[Any], columns: Sequence[str]) -> str:

@@ -57,7 +57,7 @@ def load_tree(document: str) -> dict[str, Any]:
         sys.setrecursionlimit(max(sys.getrecursionlimit(), needed))
     try:
         tree: dict[str, Any] = json.loads(document)
-    except RecursionError:  # Python 3.12 has a separate limit for C code.
+    except RecursionError:  # C code is limited by the size of its thread's stack.
         raise BadQuery(TOO_DEEP) from None
     is_refused = "expression depth limit" in tree.get("error_message", "")
     if is_refused or (document.count('"class"') > DEPTH_MAX and _count_depth(tree) > DEPTH_MAX):

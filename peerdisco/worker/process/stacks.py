@@ -66,8 +66,8 @@ def serve_stacks(
         _thread.start_new_thread(_await_stack_requests, (descriptor, tick, of_calls))
     _thread.stack_size(before)
     _signal.pthread_sigmask(signal.SIG_SETMASK, [*blocked, *_BLOCKED_BY_TASKS])
-    if sys.version_info >= (3, 12):  # the idle thread holds no lock that a forked child could miss
-        warnings.filterwarnings("ignore", _FORK_WARNING.pattern, DeprecationWarning)
+    # The idle thread holds no lock that a forked child could miss.
+    warnings.filterwarnings("ignore", _FORK_WARNING.pattern, DeprecationWarning)
 
 
 def send_request(pid: int, listener: int, number: int) -> None:

@@ -112,8 +112,7 @@ def _start_children(
         sys.stdout.flush()
         sys.stderr.flush()
         with warnings.catch_warnings():
-            # From Python 3.12 on, forking with threads warns. A test runner's threads hold no lock
-            # that a run needs.
+            # Forking with threads warns, but a test runner's threads hold no lock that a run needs.
             warnings.simplefilter("ignore", DeprecationWarning)
             pid = os.fork()
         if pid == 0:

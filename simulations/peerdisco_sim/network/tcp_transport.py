@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import errno
-import sys
 from asyncio import constants, futures, protocols, transports, trsock
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
@@ -62,7 +61,7 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
         self._server = server
         self.set_protocol(protocol)
         if server is not None:
-            server._attach(self) if sys.version_info >= (3, 13) else server._attach()
+            server._attach(self)
         loop.call_soon(protocol.connection_made, self)
         loop.call_soon(self._start_reading)
         if waiter is not None:
@@ -298,4 +297,4 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
             self._empty_waiter.set_exception(broken)
         server, self._server = self._server, None
         if server is not None:
-            server._detach(self) if sys.version_info >= (3, 13) else server._detach()
+            server._detach(self)

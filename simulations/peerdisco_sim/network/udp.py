@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import errno
-import sys
 from asyncio import futures, trsock
 from typing import TYPE_CHECKING, Any
 
@@ -68,7 +67,7 @@ class UdpTransport(asyncio.DatagramTransport):
             if not isinstance(data, bytes | bytearray | memoryview):
                 raise TypeError(f"data argument must be bytes-like, not {type(data).__name__!r}")
             data = bytes(data)
-        if (not data and sys.version_info < (3, 13)) or self._closing:
+        if self._closing:
             return
         peer = self._sock.peer
         if peer is not None:

@@ -12,14 +12,13 @@ import errno
 import io
 import os
 import types
+from collections.abc import Buffer
 from typing import TYPE_CHECKING, BinaryIO, cast
 
 from peerdisco_sim.world import filesystem
 from peerdisco_sim.world.filesystem import FileSystem, Inode, check_path
 
 if TYPE_CHECKING:
-    from collections.abc import Buffer  # since 3.12; for types only
-
     from peerdisco_sim.world.disk import SimDisk
 
 _BUFFER_BYTES = 64 * 1024

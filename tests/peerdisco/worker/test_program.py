@@ -25,14 +25,13 @@ WITH_TASKS = pytest.mark.asyncio(loop_scope="module")
 SPEC = JobSpec("job", "ada", (StageSpec("map", Grouping.SPLIT),), (), 1, jobpack.PYTHON)
 
 REGISTERING = """
-import collections, copy, copyreg, itertools, sys, types
+import collections, copy, copyreg, sys, types
 from collections.abc import Sequence
 ALL, TOTAL, BOOK = [], 0, types.SimpleNamespace(counts=collections.Counter(), nested={{}})
-IDS = itertools.count() if sys.version_info < (3, 12) else None  # later ones stop pickling it
 
 def note(cls):
     global TOTAL
-    TOTAL += 1 + (next(IDS) if IDS else 0)
+    TOTAL += 1
     ALL.append({entry})
     BOOK.counts["rules"] += 1
     BOOK.nested.setdefault("names", []).append(cls.__name__)
@@ -47,7 +46,7 @@ class Spam(Rule):
 
 def map(line, params):
     yield line, (isinstance(Spam(), Sequence), copy.copy(Spam()), "is_unlabelled" in vars(Spam))
-    yield line, repr((ALL, TOTAL, IDS, BOOK, Rule.__subclasses__()))
+    yield line, repr((ALL, TOTAL, BOOK, Rule.__subclasses__()))
 """
 
 
