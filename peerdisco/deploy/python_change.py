@@ -1,14 +1,16 @@
-"""Finds out what an upgrade would break by changing the Python version of a cluster's nodes.
+"""Protects schedules and running jobs while an upgrade changes the nodes' Python version.
 
 The nodes may still run the last release, so this module uses only that release's REST API.
 """
 
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 
 from peerdisco import jobpack
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import NotFound, Unavailable
+from peerdisco.client.packages.relocking import Changes, Outcome, find_lock_problems, relock
 from peerdisco.deploy.target import TargetHost
 from peerdisco_common.display import few
 from peerdisco_common.rest.messages import MemberState
@@ -36,7 +38,16 @@ class PythonChange:
 
     def list_schedule_problems(self) -> list[str]:
         """Explain each schedule whose packages cannot be installed for a new Python."""
-        return []
+        pythons = sorted({target.python for target in self.old_pythons})
+        outcomes = (find_lock_problems(self._cluster, python) for python in pythons)
+        return [outcome.describe() for outcome in chain.from_iterable(outcomes)]
+
+    def move_schedules(self) -> list[Outcome]:
+        """Resolve the schedules' packages for the new Python, once all nodes have left the old."""
+        pythons = {member.python for member in self._cluster.members() if member.slots}
+        if not self.old_pythons or pythons.intersection(self.old_pythons.values()):
+            return []
+        return relock(self._cluster, None, None, Changes())
 
     def why_needed(self, target: TargetHost) -> str:
         """Name the running jobs that only this node's old Python can finish, or return ""."""

@@ -97,6 +97,11 @@ class Rollout:
         restarted = [host for host in changed if host not in new]
         self._run_one_by_one(lambda host: self._restart(host, setup_of[host]), restarted)
         self._finish(is_strict=bool(restarted))
+        for outcome in self._python_change.move_schedules() if self._python_change else ():
+            if outcome.problem:
+                restarted[-1].fail(outcome.describe())
+            else:
+                restarted[-1].done("join", outcome.describe())
 
     def remove(self, *, force: bool) -> None:
         """Drain and delete each host's node. With `force`, skip draining and keep the data."""

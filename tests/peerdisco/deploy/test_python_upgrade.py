@@ -1,4 +1,4 @@
-"""`deploy --upgrade` from the last release on Debian's Python, on the machines of `ssh_hosts.py`."""
+"""`deploy --upgrade` from the last release on Debian's Python, with the hosts of `ssh_hosts.py`."""
 
 import json
 import shutil
@@ -61,7 +61,7 @@ def old_python(tmp_path):
 
 
 def publish_wheels(net, old_python):
-    """Give all machines an index, in which version 1.0 of `compiled` has no wheel for our Python."""
+    """Give all machines an index, in which `compiled` 1.0 has no wheel for our Python."""
     index = Wheels(net.operator.folder).folder
     download = ["-m", "pip", "download", "-q", "-d", index, *WORKERS_NEED, "zstandard"]
     subprocess.run([old_python, *download], check=True)
@@ -106,7 +106,7 @@ def test_a_cluster_changes_its_python_under_load_and_keeps_its_schedules(net, ol
     assert "no node was upgraded" in refused
     assert "peerdisco schedule relock locked --package" in refused
     assert before == list_pythons()
-    net.peerdisco("schedule", "relock", "locked", "--python", PYTHON, "--package", "compiled==2.0")
+    net.peerdisco("schedule", "relock", "locked", "--package", "compiled==2.0")
 
     with ThreadPoolExecutor() as pool:
         try:
@@ -119,6 +119,7 @@ def test_a_cluster_changes_its_python_under_load_and_keeps_its_schedules(net, ol
         assert int(load.result()) > 0
     finished = upgrade("--without", "compiled")
     assert finished.returncode == 0, finished.stderr
+    assert f"The schedule locked now runs on Python {PYTHON}" in finished.stderr
     assert [PYTHON] * 3 == list_pythons()
 
     net.peerdisco("schedule", "trigger", "locked", "--wait")
