@@ -13,8 +13,6 @@ one round that is not counted.
     inline_x_driver, cluster_x_driver            The wall time divided by the driver's wall time.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

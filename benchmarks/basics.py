@@ -7,8 +7,6 @@ Each measurement prints a line, and the last line of output is a JSON object. Wa
 what else runs on the machine, so repeat a measurement before you rely on it.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -15,8 +15,6 @@ The last line of output is a JSON object with these figures:
                       result that an earlier map has stored, and the other half are new.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

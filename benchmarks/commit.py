@@ -5,8 +5,6 @@ access key is limited to one prefix of a versioned bucket. For comparison, s3fs 
 parts one by one. `make bench NAME=commit` installs MinIO with micromamba.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

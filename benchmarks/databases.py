@@ -13,8 +13,6 @@ last line of output is a JSON object with these figures. The ratios are medians 
     worker_mb      The peak memory of the largest worker during these reads and writes.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -64,8 +64,6 @@ part with its figures. "A / B" is the cost of A divided by the cost of B.
                                         calendar / selecting that month by a filter.
 """
 
-from __future__ import annotations
-
 import json
 import tempfile
 from collections import Counter
@@ -128,7 +126,7 @@ KEYS += ("tpcds_compared", "tpch_growth", "cold_query_cpu_s")
 KEYS += ("small_files_x_few", "small_files_x_few_wall")
 KEYS += ("slow_rows_x_map", "tpch22_x_sail_wall", "tpcds_x_sail_wall")
 KEYS += ("tpch22_x_duckdb", "tpch22_x_duckdb_wall", "tpcds_x_duckdb", "tpcds_x_duckdb_wall")
-Figures = dict[str, Any]
+type Figures = dict[str, Any]
 
 
 def count_equal(options: Any) -> Figures:

@@ -17,8 +17,6 @@ In a virtual machine, the first use of a memory page costs CPU time (we have see
 GiB). To exclude that cost, the page cache that the blob will need is filled and released first.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

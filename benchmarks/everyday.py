@@ -23,8 +23,6 @@ slot each. The suffix `_wall` marks a ratio of wall times. `everyday_parts/files
 keys of the other workloads.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 from collections.abc import Mapping, Sequence

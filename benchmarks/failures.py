@@ -24,8 +24,6 @@ Java and libzookeeper-java. The machines have no route to the outside. Each run 
 cores were. With `--parallel`, do not trust a run in which they were almost always busy.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -27,8 +27,6 @@ The last line of output is a JSON object of ratios, with null for what was not m
 `jobs.py` explains the rounds, the confidence intervals, and how the other systems are installed.
 """
 
-from __future__ import annotations
-
 import json
 import tempfile
 from pathlib import Path

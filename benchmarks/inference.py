@@ -32,8 +32,6 @@ JSON object with these figures:
 The ratios to other systems are also reported for CPU time, as in `embed_cpu_x_pool`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

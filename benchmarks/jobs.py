@@ -30,8 +30,6 @@ The first run installs the peers in `.venv/peers`. Spark needs Java. If a peer f
 of cloud metadata and public addresses are turned off (`common_parts/ray_offline`).
 """
 
-from __future__ import annotations
-
 import json
 import tempfile
 from pathlib import Path

@@ -12,8 +12,6 @@ The part `cost` measures the CPU time of small jobs and of appends, on three and
 loopback. The last line of output is a JSON object.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 

@@ -35,8 +35,6 @@ The last line of output is a JSON object with these figures:
                        needs after the node has started.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import math

@@ -16,8 +16,6 @@ rounds.
                               percent of a core.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

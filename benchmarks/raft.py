@@ -11,8 +11,6 @@ The figures are medians over the rounds. The last line of output is a JSON objec
 PySyncObj's figures are null if it did not run. The nodes' code is in `raft_parts/`.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import json

@@ -7,8 +7,6 @@ the worker's `Service` as a node does, and measures the CPU time of this process
 output is a JSON object.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sysconfig

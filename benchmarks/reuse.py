@@ -19,8 +19,6 @@ split into smaller chunks, so that the number of map tasks stays the same.
 The last line of output is a JSON object with the ratios of the medians.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import tempfile

@@ -8,8 +8,6 @@ dictionary of figures. The parts run one at a time, each in its own process. The
 is a JSON object with all figures. `reference_s` shows the machine's speed before and after.
 """
 
-from __future__ import annotations
-
 import argparse
 import importlib
 import json

@@ -42,8 +42,6 @@ this checkout. These figures are this checkout's over that commit's. For the job
     idle_cluster_mb        The memory after those 70 seconds, and `new_cluster_mb` before any query.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import tempfile
@@ -79,7 +77,7 @@ SLEEPS = {"one wave": (2.0, SLOTS, 1), "three waves": (1.0, 3 * SLOTS), "uneven"
 """How long each task sleeps, followed by the number of tasks in each stage."""
 WORK_S_MAX = 1800
 
-Figures = dict[str, Any]
+type Figures = dict[str, Any]
 
 
 def main() -> None:

@@ -16,8 +16,6 @@ JSON object with these figures:
                      table is replaced.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import shutil

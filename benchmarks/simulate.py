@@ -9,8 +9,6 @@ load, and the time of a fixed Python workload before and after (`reference_s`). 
 prints a line, and the last line of output is a JSON object.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import json

@@ -9,8 +9,6 @@ thousand jobs are purged at once. The CPU time covers the daemons and all proces
 The last line of output is a JSON object.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import re

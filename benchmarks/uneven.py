@@ -16,8 +16,6 @@ The last line of output is a JSON object:
     elapsed_x_spark   The same for the modelled time.
 """
 
-from __future__ import annotations
-
 import json
 import tempfile
 from collections.abc import Iterable

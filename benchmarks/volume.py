@@ -30,8 +30,6 @@ no figure. A system that uses far more CPU time than the best so far is stopped,
 with `cpu_s_more_than`.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable

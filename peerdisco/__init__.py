@@ -10,8 +10,6 @@ The public names are imported on first use, so a worker or a node that imports t
 not load them.
 """
 
-from __future__ import annotations
-
 import sys
 from importlib import import_module
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Defines the settings that a node starts with. `node/startup/` reads them at startup."""
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass, field
 

@@ -8,8 +8,6 @@ reachable, 5 for a timeout, 6 for partial success, and 78 for bad configuration 
 RestartPreventExitStatus).
 """
 
-from __future__ import annotations
-
 from peerdisco_common.urls import mask_web_logins
 
 

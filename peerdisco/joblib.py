@@ -10,8 +10,6 @@ Importing this module registers the backend.
 joblib does not look for plugins, so that import is needed. No other module imports joblib.
 """
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Callable

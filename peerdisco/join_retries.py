@@ -5,15 +5,12 @@ node also listens for UDP on the same port, which distinguishes it from another 
 connections and stays silent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing, suppress
-from typing import TypeVar
 
 from peerdisco.errors import JoinFailed
 from peerdisco_common.addresses import Address, format_address
@@ -26,10 +23,8 @@ PROMPT_S = 1.0
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
-
-async def while_slow(seeds: Sequence[Address], attempt: Callable[[int], Awaitable[T]]) -> T:
+async def while_slow[T](seeds: Sequence[Address], attempt: Callable[[int], Awaitable[T]]) -> T:
     """Call `attempt`, and retry it after a failure for as long as some seed node is slow.
 
     Each call receives the number of the attempt, starting at 1.

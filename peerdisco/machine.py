@@ -8,8 +8,6 @@ store, worker processes, data transfer processes, randomness, TLS and the wall c
 cannot tell them apart, which is why the simulator can run the real node's code deterministically.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import random
@@ -18,7 +16,7 @@ import sys
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol
 
 from peerdisco.messages import Environment, Library
 from peerdisco.spec.calls.remembered import MemoStore
@@ -31,9 +29,7 @@ if TYPE_CHECKING:
     from _typeshed import DataclassInstance
     from yarl import URL
 
-T = TypeVar("T")
-C = TypeVar("C", bound="DataclassInstance")
-Write = tuple[bytes, bytes | None]
+type Write = tuple[bytes, bytes | None]
 """One change to a `MetadataStore`: a key and its new value, or None to delete the key."""
 
 
@@ -263,7 +259,7 @@ class Exporter(Protocol):
         """Return the next message from the export process, or None if it has exited."""
 
 
-StartExporter = Callable[[int], AbstractAsyncContextManager[Exporter]]
+type StartExporter = Callable[[int], AbstractAsyncContextManager[Exporter]]
 """Starts an exporter with a memory limit in bytes, for the duration of a block. Raises OSError."""
 
 
@@ -303,9 +299,9 @@ class SameInstallation:
         return {library.name: library.version for library in libraries if library.name}
 
 
-ReadBlob = Callable[[str], AbstractAsyncContextManager[AsyncIterator[bytes]]]
+type ReadBlob = Callable[[str], AbstractAsyncContextManager[AsyncIterator[bytes]]]
 """A function that opens the DDFS blob with the given ID as a stream of bytes."""
-OnProgress = Callable[[str], object]
+type OnProgress = Callable[[str], object]
 """A callback that receives a progress message for the job's events, with credentials masked."""
 
 
@@ -425,7 +421,7 @@ class Deployer(Protocol):
         """Start `peerdisco deploy` for the cluster in a connection string. Raises OSError."""
 
 
-async def no_installer() -> AsyncGenerator[bytes, None]:
+async def no_installer() -> AsyncGenerator[bytes]:
     """Always raise OSError, on a machine that cannot package peerdisco for other machines."""
     raise OSError("this node cannot create an installer")
     yield b""  # makes this function a generator
@@ -492,7 +488,7 @@ class Movers(Protocol):
         ranges: Sequence[FileRange],
         target: FileWriter | asyncio.Transport | None,
         hashes: Sequence[bytes] = (),
-    ) -> AsyncGenerator[int, None]:
+    ) -> AsyncGenerator[int]:
         """Copy ranges of `node`'s files to `target`, yielding the number of new bytes as it goes.
 
         The target is a file to append to, a client's connection, or None to discard the bytes. If
@@ -511,7 +507,7 @@ class Movers(Protocol):
 
     def receive(
         self, client: asyncio.Transport, head: bytes, size: int, file: FileWriter
-    ) -> AsyncGenerator[Written | bytes, None]:
+    ) -> AsyncGenerator[Written | bytes]:
         """Write an upload of `size` bytes to a file. The caller must pause reading from `client`.
 
         `head` is the start of the upload, which the caller has already read. Progress is yielded as
@@ -520,7 +516,7 @@ class Movers(Protocol):
         yielded last.
         """
 
-    def fetch(self, wanted: WebRange, file: FileWriter) -> AsyncGenerator[int, None]:
+    def fetch(self, wanted: WebRange, file: FileWriter) -> AsyncGenerator[int]:
         """Download a byte range from a web server, and append it to a file.
 
         This yields the number of new bytes as it goes, and may stop early. It raises the same
@@ -568,7 +564,7 @@ class NoMovers:
         ranges: Sequence[FileRange],
         target: FileWriter | asyncio.Transport | None,
         hashes: Sequence[bytes] = (),
-    ) -> AsyncGenerator[int, None]:
+    ) -> AsyncGenerator[int]:
         del node, ranges, target, hashes
         yield 0
 
@@ -578,11 +574,11 @@ class NoMovers:
 
     async def receive(
         self, client: asyncio.Transport, head: bytes, size: int, file: FileWriter
-    ) -> AsyncGenerator[Written | bytes, None]:
+    ) -> AsyncGenerator[Written | bytes]:
         del client, size, file
         yield head
 
-    async def fetch(self, wanted: WebRange, file: FileWriter) -> AsyncGenerator[int, None]:
+    async def fetch(self, wanted: WebRange, file: FileWriter) -> AsyncGenerator[int]:
         del wanted, file
         yield 0
 
@@ -742,11 +738,11 @@ class Setting:
 class SettingLookup(Protocol):
     """Returns the value of a setting on this machine."""
 
-    def __call__(self, name: str, default: T) -> T:
+    def __call__[T](self, name: str, default: T) -> T:
         """Return the value of the setting `name`, or `default` if it is not overridden."""
 
 
-def default_setting(name: str, default: T) -> T:
+def default_setting[T](name: str, default: T) -> T:
     """Return `default`. This is the `SettingLookup` of a machine without overrides."""
     del name
     return default
@@ -825,10 +821,10 @@ class Machine:
     options: Callable[[], Sequence[Setting]] = tuple
     start_exporter: StartExporter = no_exporter
     deployer: Deployer | None = None
-    pack_installer: Callable[[], AsyncGenerator[bytes, None]] = no_installer
+    pack_installer: Callable[[], AsyncGenerator[bytes]] = no_installer
 
 
-def with_overrides(setting: SettingLookup, component: str, config: C) -> C:
+def with_overrides[C: DataclassInstance](setting: SettingLookup, component: str, config: C) -> C:
     """Return the dataclass `config` with its numeric fields overridden by the machine's settings.
 
     For example, the setting `raft.append_bytes_max` overrides the field `append_bytes_max` if

@@ -1,7 +1,5 @@
 """The locations of the repository's packages."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]

@@ -4,8 +4,6 @@ The tests walk the syntax trees of all product code. A module is checked for pur
 contains the word "pure".
 """
 
-from __future__ import annotations
-
 import ast
 import gc
 import graphlib

@@ -1,7 +1,5 @@
 """A whole node in this process, for tests of the REST API, the pages, the client and commands."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import os
@@ -13,7 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from types import MappingProxyType
-from typing import Any, TypeVar
+from typing import Any
 from unittest.mock import patch
 
 import aiohttp
@@ -29,8 +27,6 @@ from peerdisco.node.joining.identity import save_secret
 from peerdisco.node.node import Node, run_node
 from peerdisco_webui import make_app, serving
 from peerdisco_webui.http.wire import json_response
-
-T = TypeVar("T")
 
 HOST = "127.0.0.1"
 START_TIMEOUT_S = 60.0

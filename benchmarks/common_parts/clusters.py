@@ -3,8 +3,6 @@
 Each system's library is imported only when that system is started.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

@@ -1,7 +1,5 @@
 """Runs the same workloads on several systems in turn, and checks that their results are equal."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import ExitStack, closing
@@ -16,7 +14,7 @@ from common_parts.ratios import ROUNDS_MIN, Ratio, estimate, in_turn, report
 from common_parts.system import System, SystemFailed
 
 OURS = "peerdisco"
-Runs = dict[str, dict[str, list[dict[str, Any]]]]
+type Runs = dict[str, dict[str, list[dict[str, Any]]]]
 """The measurements of all runs, by workload and by system. Each includes its `round` number."""
 
 

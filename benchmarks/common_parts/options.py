@@ -1,7 +1,5 @@
 """The command-line options that all benchmarks that compare systems share."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Callable, Collection
 

@@ -1,7 +1,5 @@
 """Installs the systems that peerdisco is compared with (its peers) in virtual environments."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

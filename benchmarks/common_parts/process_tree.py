@@ -1,7 +1,5 @@
 """The resource usage of a process and its descendants, as Linux reports it."""
 
-from __future__ import annotations
-
 import os
 from collections import defaultdict
 from contextlib import suppress

@@ -5,13 +5,11 @@ is the geometric mean of these ratios. The 95 % confidence interval is computed 
 logarithms, using Student's t distribution.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from math import exp, log, sqrt
 from statistics import fmean, stdev
-from typing import Any, TypeVar
+from typing import Any
 
 ERROR_MAX = 0.05
 """A ratio is precise enough when its confidence interval is within this fraction of its value."""
@@ -20,8 +18,6 @@ ROUNDS_MIN = 5
 ROUNDS_MAX = 31
 STUDENT = (12.71, 4.30, 3.18, 2.78, 2.57, 2.45, 2.36, 2.31, 2.26, 2.23)
 """The 97.5 % quantiles of Student's t distribution, for 1 to 10 degrees of freedom."""
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +57,7 @@ def measure(
     return ratio
 
 
-def in_turn(sides: Sequence[T], round_number: int) -> Sequence[T]:
+def in_turn[T](sides: Sequence[T], round_number: int) -> Sequence[T]:
     """Return the compared alternatives in the order in which they run in this round.
 
     The order is reversed in odd rounds, so that no alternative benefits from its position.

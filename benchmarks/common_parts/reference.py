@@ -5,8 +5,6 @@ day. Benchmarks therefore report `reference_s`. To compare the CPU seconds of tw
 by its `reference_s`.
 """
 
-from __future__ import annotations
-
 import heapq
 import os
 import platform

@@ -10,8 +10,6 @@ workloads, which shows that the system is ready.
 Other systems run in an interpreter without peerdisco, so this uses only the standard library.
 """
 
-from __future__ import annotations
-
 import importlib
 import json
 import os

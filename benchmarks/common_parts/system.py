@@ -4,8 +4,6 @@ Every wait has a timeout. A process that fails is killed together with its desce
 workload starts a new process.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import select

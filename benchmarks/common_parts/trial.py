@@ -3,8 +3,6 @@
 The figures of a trial run are meaningless.
 """
 
-from __future__ import annotations
-
 import os
 
 VARIABLE = "BENCH_TRIAL"

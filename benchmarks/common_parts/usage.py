@@ -1,7 +1,5 @@
 """Samples a system's CPU, memory and disk usage during a workload, from another process."""
 
-from __future__ import annotations
-
 import shutil
 from collections import Counter
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Measures the CPU time of a whole program that runs the README's query without a cluster."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The upsert benchmark: a year of orders in a tag partitioned by day, and corrections to them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any

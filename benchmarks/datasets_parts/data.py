@@ -1,7 +1,5 @@
 """Generates the TPC-H and TPC-DS tables as Parquet files, and flattens results for comparison."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """The window benchmark: unordered events for a million keys, and two window queries over them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import duckdb

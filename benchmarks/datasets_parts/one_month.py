@@ -1,7 +1,5 @@
 """The partition pruning benchmark, which selects a month of orders by a join and by a filter."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import date, timedelta
 from pathlib import Path

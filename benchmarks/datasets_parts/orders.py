@@ -1,7 +1,5 @@
 """Generates the three orders of the README's query."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import duckdb

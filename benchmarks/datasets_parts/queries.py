@@ -1,7 +1,5 @@
 """The 22 TPC-H queries, written with the Dataset API. `statements.py` has them in SQL."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -9,7 +7,7 @@ from typing import Any
 from peerdisco import Dataset, read, sql
 
 NET = "l_extendedprice * (1 - l_discount)"
-Answer = list[tuple[Any, ...]]
+type Answer = list[tuple[Any, ...]]
 
 
 class Database:

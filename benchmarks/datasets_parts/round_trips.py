@@ -3,8 +3,6 @@
 Each such request costs a round trip on a slow network.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Times a slow function over the rows of a small file, with `Dataset.map` and `peerdisco.map`."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The small-files benchmark, which queries the same rows stored in many parts and in a few."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The workloads that run the saved SQL of a suite on a peerdisco cluster."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import Any

@@ -5,8 +5,6 @@ repository. They are read from Sail's package, which the benchmark installs. Res
 derived queries are not comparable with published TPC results.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

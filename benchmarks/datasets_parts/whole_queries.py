@@ -1,7 +1,5 @@
 """The parts of the benchmark that run the SQL of TPC-H and TPC-DS unchanged."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import ExitStack, closing
@@ -25,7 +23,7 @@ GROWTH_QUERIES = ("tpch3", "tpch9", "tpch18")
 WARM_UP = {"tpch": ("tpch6", "tpch12"), "tpcds": ("tpcds3", "tpcds7")}
 """Each system first runs these queries unmeasured, so that all its processes have started."""
 
-Figures = dict[str, Any]
+type Figures = dict[str, Any]
 
 
 class Setup(NamedTuple):

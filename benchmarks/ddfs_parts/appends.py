@@ -1,7 +1,5 @@
 """Measures concurrent appends to tags, listing many tags, and reading one large tag."""
 
-from __future__ import annotations
-
 import os
 import statistics
 import threading
@@ -19,9 +17,9 @@ from peerdisco.errors import PeerdiscoError
 HOT_THREADS = usually(32, trial=3)
 MANY_THREADS = usually(128, trial=3)
 
-Append = Callable[[Cluster, int, int], None]
+type Append = Callable[[Cluster, int, int], None]
 """A function that appends once, given a client, a thread number and a sequence number."""
-ClusterOf = Callable[[int], Cluster]
+type ClusterOf = Callable[[int], Cluster]
 """A function that returns the client for the thread with the given number."""
 
 

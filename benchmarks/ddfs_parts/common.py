@@ -1,7 +1,5 @@
 """Helpers that all parts of the DDFS benchmark use to connect, wait and print figures."""
 
-from __future__ import annotations
-
 import statistics
 import time
 from collections.abc import Callable
@@ -12,7 +10,7 @@ from peerdisco.client.transport.session import Session
 
 SETTLE_S = 120.0
 
-Figures = dict[str, float | None]
+type Figures = dict[str, float | None]
 
 
 def connect(address: str) -> Cluster:

@@ -12,8 +12,6 @@ acknowledged append may be missing, and none may be stored twice. The history mu
 linearizable: what the clients saw must agree with a single order that respects real time.
 """
 
-from __future__ import annotations
-
 import random
 import threading
 import time
@@ -41,7 +39,7 @@ FAULT_S = (2.0, 5.0)
 SETTLE_S_MAX = 120.0
 DRAIN_EVERY_S = 20.0
 
-Say = Callable[[str], None]
+type Say = Callable[[str], None]
 
 
 @dataclass(slots=True)

@@ -1,7 +1,5 @@
 """Simulates Kademlia lookups among many routing tables in virtual time, with some nodes dead."""
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import random

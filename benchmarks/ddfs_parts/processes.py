@@ -1,7 +1,5 @@
 """Reads the CPU time and the memory growth of processes from Linux's `/proc`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from itertools import chain

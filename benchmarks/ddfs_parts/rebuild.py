@@ -5,8 +5,6 @@ throughput for synced files of the same size, which is measured in the same run.
 show which of them took part.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import time
@@ -31,8 +29,8 @@ POLL_S = 0.5
 REBUILD_S_MAX = 600.0
 METRICS_S_MAX = 60.0
 
-Connect = Callable[[str], Cluster]
-Say = Callable[[str], None]
+type Connect = Callable[[str], Cluster]
+type Say = Callable[[str], None]
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,5 @@
 """The everyday workloads that read or copy files: small texts, logs, shell pipes and images."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import itertools

@@ -4,8 +4,6 @@ Our CPU time covers the client, the daemons and the workers. The time of a plain
 its own processes, and is the mean of several runs if one run is short.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import resource

@@ -1,7 +1,5 @@
 """Writes one table of bicycle trips in the formats that the table tasks read."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import duckdb

@@ -1,7 +1,5 @@
 """The everyday workloads that pass Python values, or that mostly pay for starting a program."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import random
@@ -68,7 +66,7 @@ SCRIPTS = {
 }
 """Short programs that use peerdisco, each with a plain program that prints the same."""
 
-Pairs = Iterable[tuple[Any, Any]]
+type Pairs = Iterable[tuple[Any, Any]]
 
 
 class Workload(NamedTuple):

@@ -3,8 +3,6 @@
 A task reads its files from the working directory. It returns its rows, or writes them to `OUT`.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable
 from contextlib import redirect_stdout

@@ -1,7 +1,5 @@
 """Times the table tasks on each system in turn, and checks that their results agree."""
 
-from __future__ import annotations
-
 import math
 import os
 import shutil
@@ -28,7 +26,7 @@ class Cost(NamedTuple):
     wall_s: float
 
 
-Costs = dict[str, Cost]
+type Costs = dict[str, Cost]
 """The cost of one task, by system."""
 
 

@@ -3,8 +3,6 @@
 Each machine has its own network, processes, host name and disk.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import signal

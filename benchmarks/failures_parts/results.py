@@ -1,7 +1,5 @@
 """Checks the result of each run, saves finished runs, and computes the figures over all runs."""
 
-from __future__ import annotations
-
 import json
 import statistics
 from collections import Counter

@@ -1,7 +1,5 @@
 """Performs one run: starts a cluster and the program, injects faults, and checks the result."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from collections.abc import Callable, Sequence

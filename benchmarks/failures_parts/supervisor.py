@@ -4,8 +4,6 @@ The supervisor is better than any real one: it never fails, never suspects a hea
 stops the old copy of a service even on a machine that it cannot reach.
 """
 
-from __future__ import annotations
-
 import subprocess
 import time
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """The base class that each system in `systems/` implements for the failure benchmark."""
 
-from __future__ import annotations
-
 import threading
 import time
 from abc import ABC, abstractmethod

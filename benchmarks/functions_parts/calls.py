@@ -1,7 +1,5 @@
 """The functions that every system calls in the `functions` benchmark, and their inputs."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from functools import cached_property

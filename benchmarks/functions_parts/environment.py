@@ -1,7 +1,5 @@
 """Measures the overhead of `packages` for a small job, once its environment is built."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator

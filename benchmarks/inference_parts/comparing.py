@@ -1,7 +1,5 @@
 """Lets the systems take turns at a workload, checks their results, and computes the ratios."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys
@@ -18,7 +16,7 @@ IMAGES = 20_000
 TOLERANCE = 1e-4
 """Systems form different batches, and the padding of a batch changes the last digits."""
 
-Times = dict[str, tuple[float, float]]
+type Times = dict[str, tuple[float, float]]
 """The median wall and CPU seconds of each system."""
 
 

@@ -1,7 +1,5 @@
 """Measures how busy a query keeps a GPU, with a stand-in and with real models."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

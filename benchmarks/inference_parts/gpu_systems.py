@@ -4,8 +4,6 @@ The source is a folder that is named `images` or `texts`. The timing is that of 
 includes importing the model's libraries.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

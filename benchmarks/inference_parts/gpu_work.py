@@ -1,7 +1,5 @@
 """The inputs and models of the GPU workloads. The weights are seeded, so nothing is downloaded."""
 
-from __future__ import annotations
-
 import io
 import time
 from concurrent.futures import ProcessPoolExecutor

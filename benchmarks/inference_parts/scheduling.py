@@ -1,7 +1,5 @@
 """Measures how well a parallel step fills the slots, and how much of it survives a failure."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor

@@ -4,8 +4,6 @@ The source is a Parquet file of texts or a folder of images. The timing begins w
 started, and includes loading the model and writing Parquet. It is printed as a JSON list.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import time

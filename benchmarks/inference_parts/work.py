@@ -1,7 +1,5 @@
 """The inputs and the batch functions that all systems of the inference benchmark share."""
 
-from __future__ import annotations
-
 import io
 import os
 import random

@@ -6,8 +6,6 @@ loading the libraries and three idle daemons, so the tables are large enough for
 work.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Generates the text inputs for the `jobs` benchmark, with realistic, repeatable distributions."""
 
-from __future__ import annotations
-
 import random
 import shutil
 import string

@@ -3,8 +3,6 @@
 The modules in `systems/` run them on each system.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice

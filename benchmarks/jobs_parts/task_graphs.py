@@ -4,8 +4,6 @@ The first tasks split their records into partitions with plain loops. One task p
 processes them further.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import chain

@@ -1,7 +1,5 @@
 """Measures a worker process's peak memory while it runs the README's word count on a large text."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from tempfile import TemporaryDirectory
 

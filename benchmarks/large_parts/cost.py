@@ -1,7 +1,5 @@
 """Measures the CPU time that daemons and their workers use for a small job and for an append."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path

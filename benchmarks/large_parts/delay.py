@@ -6,8 +6,6 @@ Each host has a TUN device, and one process passes packets between them when the
 it can filter packets, but cannot be unplugged.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import multiprocessing

@@ -1,7 +1,5 @@
 """Runs a sort and appends to tags on 24 daemons with network delay, and kills two of them."""
 
-from __future__ import annotations
-
 import os
 import random
 import socket

@@ -1,7 +1,5 @@
 """Requests the web UI's pages in the same way as a browser that runs `static/live.js`."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Starts the measured daemon and the other nodes (`crowd.py`), and measures the daemon's costs."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

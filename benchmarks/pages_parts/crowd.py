@@ -10,8 +10,6 @@ Once the nodes are ready, the process prints the paths of all pages. A line on s
 the waiting tasks, and the end of the input ends the process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

@@ -5,8 +5,6 @@ take an hour. Instead, the daemon's rows are copied under other names, and each 
 directly to the stores of the nodes that the layout assigns it to.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

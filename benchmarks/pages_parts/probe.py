@@ -6,8 +6,6 @@ Each callback, loop iteration and garbage collection that takes more than a few 
 time is written as a line to FILE. A garbage collection blocks the loop in whichever thread it runs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

@@ -1,7 +1,5 @@
 """Child processes that take requests and send responses as lines of JSON."""
 
-from __future__ import annotations
-
 import json
 import os
 import select
@@ -15,7 +13,7 @@ from typing import Any
 ANSWER_TIMEOUT_S = 120.0
 STOP_TIMEOUT_S = 5.0
 
-Answer = dict[str, Any]
+type Answer = dict[str, Any]
 
 
 class Child:

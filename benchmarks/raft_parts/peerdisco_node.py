@@ -4,8 +4,6 @@ Requests arrive on standard input, as one JSON object per line, and are handled 
 of `Node`. The process exits when standard input ends.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -7,8 +7,6 @@ that holds the term and the vote. PySyncObj adds and removes one entry per call,
 share a sync.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """Generates a web server log whose last line is truncated, and 1 % more lines to append later."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from itertools import islice

@@ -1,7 +1,5 @@
 """Two versions of the job's map function: one with a bug, and one that fixes it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

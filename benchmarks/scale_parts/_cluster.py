@@ -1,7 +1,5 @@
 """Starts three daemons on loopback, and measures the CPU time of them and their workers."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 import time

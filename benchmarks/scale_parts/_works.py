@@ -1,7 +1,5 @@
 """Minimal workloads, which use only the client API."""
 
-from __future__ import annotations
-
 import time
 
 from peerdisco.client import Job, result_iterator

@@ -3,8 +3,6 @@
 Each callback is charged the real CPU time that it uses.
 """
 
-from __future__ import annotations
-
 from peerdisco_sim.measure.big_job import Plan
 from peerdisco_sim.measure.big_job import measure as run
 from peerdisco_sim.measure.meter import Meter

@@ -9,8 +9,6 @@ waits, while their timers keep running. A death is false if its subject was neve
 node declares it. `SWIM` is the same protocol without Lifeguard's timeouts and local health.
 """
 
-from __future__ import annotations
-
 import itertools
 import statistics
 import sys

@@ -1,7 +1,5 @@
 """Runs 300 small jobs at once, on real daemons and on simulated machines."""
 
-from __future__ import annotations
-
 import time
 from concurrent.futures import ThreadPoolExecutor
 

@@ -4,8 +4,6 @@ Creating that many tags takes minutes. A listing reads only their names, so the 
 directly to the stores of the stopped daemons, in the form that appends would have left.
 """
 
-from __future__ import annotations
-
 import asyncio
 import statistics
 import time

@@ -6,8 +6,6 @@ another is drained, and the cluster is observed for a while after each change. T
 time of the longest callback.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import heapq

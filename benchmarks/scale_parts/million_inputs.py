@@ -1,7 +1,5 @@
 """Measures how soon a job starts whose input tag lists a million blobs, on simulated machines."""
 
-from __future__ import annotations
-
 from peerdisco_sim.measure.long_tag import measure as run
 from peerdisco_sim.measure.meter import Meter
 

@@ -1,7 +1,5 @@
 """Measures the system's overhead per task, with 20,000 tasks that do nothing."""
 
-from __future__ import annotations
-
 import time
 
 from scale_parts._cluster import cpu_s, peers_of, three_nodes

@@ -5,8 +5,6 @@ counts the kernel events of real processes. These figures are null if `perf` is 
 permission.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

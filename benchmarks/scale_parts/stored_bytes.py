@@ -1,7 +1,5 @@
 """Measures the CPU time of storing one gigabyte with three replicas, on three daemons."""
 
-from __future__ import annotations
-
 import argparse
 import tempfile
 from pathlib import Path

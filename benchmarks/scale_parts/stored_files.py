@@ -1,7 +1,5 @@
 """Measures the overhead per stored file, by storing the same bytes in many files and in few."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Measures the latency of trivial jobs, each with two map tasks and one reduce task."""
 
-from __future__ import annotations
-
 from scale_parts._cluster import cpu_s, peers_of, sync_ms, three_nodes
 from scale_parts._works import run_job
 

@@ -1,7 +1,5 @@
 """Measures the real time between two wide stages whose tasks do almost nothing."""
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from pathlib import Path

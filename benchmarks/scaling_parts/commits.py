@@ -1,7 +1,5 @@
 """Compares this checkout with another commit, on two clusters that take turns."""
 
-from __future__ import annotations
-
 import runpy
 import subprocess
 import time

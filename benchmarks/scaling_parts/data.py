@@ -4,8 +4,6 @@ Generating gigabytes line by line would take longer than the benchmark. Each fil
 variation of that benchmark's input, with other bytes, so that storage cannot share the files.
 """
 
-from __future__ import annotations
-
 import random
 import string
 from pathlib import Path

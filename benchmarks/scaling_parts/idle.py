@@ -5,8 +5,6 @@ warm_gb            The same right after the last query.
 paused_x_warm      The CPU time of the last query after that pause, over its time without one.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import closing, suppress
 

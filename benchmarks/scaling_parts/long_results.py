@@ -1,7 +1,5 @@
 """Summarizes a result that has too many rows to compare them one by one."""
 
-from __future__ import annotations
-
 from zlib import crc32
 
 import pyarrow as pa

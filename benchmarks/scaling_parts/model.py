@@ -7,8 +7,6 @@ links. Disks cost nothing, and every node is assumed to hold the files that its 
 Spark's interpreter also imports this module, so the module uses only the standard library.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Compares the CPU time of a repeated query on a plain path with the same query on `file://`."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import time

@@ -1,7 +1,5 @@
 """Records what each part of a peerdisco job costs, for the model in `model.py`."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator, Sequence

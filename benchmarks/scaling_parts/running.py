@@ -1,7 +1,5 @@
 """Runs workloads on one system after another, checks their results, and collects their traces."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field

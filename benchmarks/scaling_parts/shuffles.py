@@ -11,8 +11,6 @@
 All figures are medians.
 """
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from contextlib import closing

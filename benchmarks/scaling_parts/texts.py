@@ -6,8 +6,6 @@ Each figure has a value for CSV and for JSON Lines. No schema is declared.
     text_cpu_x_one_core    Our measured CPU time, over DuckDB's.
 """
 
-from __future__ import annotations
-
 import csv
 import io
 import json

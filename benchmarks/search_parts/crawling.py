@@ -1,7 +1,5 @@
 """Serves Debian's documentation packages on loopback, and crawls them with `wget`."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import threading

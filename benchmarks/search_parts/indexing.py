@@ -1,7 +1,5 @@
 """Builds the example's index in a plain loop and on a cluster, and checks it against FTS5."""
 
-from __future__ import annotations
-
 import os
 import random
 import runpy
@@ -34,7 +32,7 @@ QUERIES = 200
 KILL_AFTER = 0.5
 """A node is killed after this fraction of the time that indexing takes without a failure."""
 
-Pages = list[tuple[str, tuple[str, str]]]
+type Pages = list[tuple[str, tuple[str, str]]]
 
 
 @contextmanager

@@ -1,7 +1,5 @@
 """Measures the speed of single lookups in the index, and their errors during failures."""
 
-from __future__ import annotations
-
 import random
 import threading
 import time

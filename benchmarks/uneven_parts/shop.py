@@ -1,7 +1,5 @@
 """Generates a shop's tables in three forms, and saves the queries beside them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import duckdb

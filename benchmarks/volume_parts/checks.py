@@ -1,7 +1,5 @@
 """Checksums hundreds of millions of rows with NumPy, without creating an object for each row."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path

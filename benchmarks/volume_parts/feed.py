@@ -1,7 +1,5 @@
 """Measures the CPU time that daemons spend on moving data to and from their tasks."""
 
-from __future__ import annotations
-
 import shutil
 from collections import Counter
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 The lines are stored once. They are then sorted, and saved to a file by the client.
 """
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 All systems share one folder per part. They read the files in `input`, and write to `output`.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Sequence
 from contextlib import closing
@@ -16,8 +14,8 @@ from typing import Any
 from common_parts.system import System, SystemFailed
 from common_parts.usage import Usage
 
-Figures = dict[str, Any]
-Check = Callable[[list[Any]], bool]
+type Figures = dict[str, Any]
+type Check = Callable[[list[Any]], bool]
 """A function that takes a workload's return value, and returns True if its result is correct."""
 
 FAR_BEYOND = 1.5

@@ -3,8 +3,6 @@
 Each callback is charged the real CPU time that it uses.
 """
 
-from __future__ import annotations
-
 from volume_parts.run import Figures, Run, format_figures
 
 from peerdisco_sim.measure.big_job import Plan

@@ -1,7 +1,5 @@
 """A large group-by with about three rows per key, so that partial aggregation saves little."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Measures the overhead of a shuffle with many map tasks and partitions but almost no data."""
 
-from __future__ import annotations
-
 from math import isqrt
 
 from volume_parts.run import Figures, Run, divide

@@ -3,8 +3,6 @@
 The data is heavily skewed: the most frequent word makes up more than a sixth of all words.
 """
 
-from __future__ import annotations
-
 from itertools import product
 from pathlib import Path
 from string import ascii_lowercase

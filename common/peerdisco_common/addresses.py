@@ -3,8 +3,6 @@
 Clients on loopback import this module, so it must stay cheap to import.
 """
 
-from __future__ import annotations
-
 import ipaddress
 
 Address = tuple[str, int]

@@ -1,19 +1,15 @@
 """Helpers for structured concurrency: child tasks that never outlive the block that owns them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager, suppress
-from typing import TypeVar, cast
+from typing import cast
 
-A = TypeVar("A")
-B = TypeVar("B")
 AT_ONCE_MAX = 16
-Work = Callable[[], Coroutine[None, None, A]]
+type Work[A] = Callable[[], Coroutine[None, None, A]]
 """A function that creates a coroutine. A coroutine passed directly would never be awaited if its
 task were cancelled before it started, and Python would warn about that."""
-Spawn = Callable[[Coroutine[None, None, None]], "asyncio.Future[None]"]
+type Spawn = Callable[[Coroutine[None, None, None]], asyncio.Future[None]]
 """Starts a child task. If its task group is already shutting down, returns a cancelled future."""
 
 
@@ -46,7 +42,7 @@ async def background() -> AsyncIterator[Spawn]:
                 task.cancel()
 
 
-async def both(first: Work[A], second: Work[B]) -> tuple[A, B]:
+async def both[A, B](first: Work[A], second: Work[B]) -> tuple[A, B]:
     """Run two async functions concurrently, and return both results.
 
     The first exception cancels the other function, and is raised without an ExceptionGroup.
@@ -55,7 +51,7 @@ async def both(first: Work[A], second: Work[B]) -> tuple[A, B]:
     return cast("A", first_result), cast("B", second_result)
 
 
-async def each(
+async def each[A](
     items: Sequence[A], work: Callable[[A], Coroutine[None, None, None]], at_once: int = AT_ONCE_MAX
 ) -> None:
     """Await `work(item)` for every item, running up to `at_once` calls concurrently.
@@ -96,7 +92,7 @@ async def _together(works: Sequence[Work[object]]) -> list[object]:
     return [task.result() for task in tasks]
 
 
-async def outliving(spawn: Spawn, work: Work[A]) -> A:
+async def outliving[A](spawn: Spawn, work: Work[A]) -> A:
     """Run an async function in a task started with `spawn`, and return its result.
 
     The function runs to its end even if the caller is cancelled.
@@ -125,13 +121,13 @@ async def yield_once(data: bytes) -> AsyncIterator[bytes]:
     yield data
 
 
-def try_set_result(future: asyncio.Future[A], result: A) -> None:
+def try_set_result[A](future: asyncio.Future[A], result: A) -> None:
     """Set a future's result, unless the future is already done or its waiter has cancelled it."""
     if not future.done():
         future.set_result(result)
 
 
-def try_set_exception(future: asyncio.Future[A], error: BaseException) -> None:
+def try_set_exception[A](future: asyncio.Future[A], error: BaseException) -> None:
     """Like `try_set_result`, but set an exception."""
     if not future.done():
         future.set_exception(error)

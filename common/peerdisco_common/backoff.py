@@ -3,8 +3,6 @@
 Pure: it does no I/O and reads no clock.
 """
 
-from __future__ import annotations
-
 
 class Backoff:
     """A sequence of delays that starts at `first_s` and doubles up to `maximum_s`."""

@@ -3,16 +3,10 @@
 Pure: it does no I/O and reads no clock.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
-from typing import TypeVar
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
-class BoundedDict(OrderedDict[K, V]):
+class BoundedDict[K, V](OrderedDict[K, V]):
     """A dict that evicts its oldest entry when a new one would exceed `maximum` entries.
 
     With ordinary indexing, entries are evicted in the order of their first insertion. Access them

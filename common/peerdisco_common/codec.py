@@ -5,16 +5,13 @@ other releases, add new fields only at the end, give them a default, and never r
 Decoding invalid data always raises `BadMessage`.
 """
 
-from __future__ import annotations
-
 import struct
-from typing import IO, NoReturn, TypeVar
+from typing import IO, NoReturn
 
 import cbor2
 import msgspec
 
 LENGTH = struct.Struct(">I")
-T = TypeVar("T")
 
 
 class BadMessage(ValueError):
@@ -42,7 +39,7 @@ def encode_frame(message: object) -> bytes:
     return LENGTH.pack(len(data)) + data
 
 
-def decode(data: bytes | IO[bytes], kind: type[T]) -> T:
+def decode[T](data: bytes | IO[bytes], kind: type[T]) -> T:
     """Decode CBOR as a message of the type `kind`.
 
     Raises BadMessage if the data is not valid CBOR, or does not match the type.
@@ -50,7 +47,7 @@ def decode(data: bytes | IO[bytes], kind: type[T]) -> T:
     return convert(load(data), kind)
 
 
-def decode_or(data: bytes | None, kind: type[T], default: T) -> T:
+def decode_or[T](data: bytes | None, kind: type[T], default: T) -> T:
     """Like `decode`, but return `default` if the data is missing or invalid."""
     try:
         return decode(data, kind) if data else default
@@ -79,7 +76,7 @@ _REFERENCES = dict.fromkeys((25, 29), _refuse_reference)
 """CBOR's back-reference tags, refused because they can expand a megabyte to many gigabytes."""
 
 
-def convert(value: object, kind: type[T]) -> T:
+def convert[T](value: object, kind: type[T]) -> T:
     """Convert plain Python values to a message of the type `kind`.
 
     Raises BadMessage if the values do not match the type.

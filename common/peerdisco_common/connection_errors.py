@@ -1,7 +1,5 @@
 """Human-readable reasons for failed connections."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -4,8 +4,6 @@ Servers and upload tools put all sorts of values into this header, such as `UTF-
 `aws-chunked`. Like browsers, every reader of the header ignores a value that is no coding.
 """
 
-from __future__ import annotations
-
 REGISTERED = frozenset(
     {"aes128gcm", "br", "compress", "dcb", "dcz", "deflate", "exi", "gzip", "pack200-gzip", "zstd"}
     | {"x-compress", "x-gzip"}

@@ -1,17 +1,12 @@
 """Sets a context variable for the duration of a `with` block."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 @contextmanager
-def assigned(variable: ContextVar[T], value: T) -> Iterator[None]:
+def assigned[T](variable: ContextVar[T], value: T) -> Iterator[None]:
     """Give a variable a value, and restore its earlier value when the block ends."""
     token = variable.set(value)
     try:

@@ -1,7 +1,5 @@
 """Formats times, nodes and jobs, so that the terminal and the web UI use the same words."""
 
-from __future__ import annotations
-
 import datetime as dt
 from collections.abc import Iterable, Sequence
 

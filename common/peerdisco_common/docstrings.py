@@ -1,7 +1,5 @@
 """Reads the descriptions of a class's attributes from its docstring."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 import re

@@ -9,8 +9,6 @@ one surviving copy, and has enough copies for that many failures. The number is 
 still has to be copied.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections import Counter
 from collections.abc import Mapping, Sequence

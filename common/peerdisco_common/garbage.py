@@ -1,7 +1,5 @@
 """Control of Python's garbage collector."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterator
 from contextlib import contextmanager

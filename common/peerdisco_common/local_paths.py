@@ -1,7 +1,5 @@
 """Converts the paths of this machine, which may run Windows, to the names that a cluster uses."""
 
-from __future__ import annotations
-
 import os
 import re
 

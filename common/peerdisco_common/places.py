@@ -3,8 +3,6 @@
 Pure: it does no I/O and reads no clock.
 """
 
-from __future__ import annotations
-
 
 def file_place(file: str, line: int, row: int, rows: int = 1) -> str:
     """Return a position such as `line 3,900 of a.csv` or `rows 1 to 50 of b.parquet`.

@@ -3,8 +3,6 @@
 Pure: it does no I/O and reads no clock.
 """
 
-from __future__ import annotations
-
 
 def plural(count: int, noun: str) -> str:
     """Join a count and a regular noun, given in the singular: `1 entry`, `2 entries`."""

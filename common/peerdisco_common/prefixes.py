@@ -1,7 +1,5 @@
 """The common prefix of names, with which one listing can find them all."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import takewhile
 

@@ -1,7 +1,5 @@
 """Parses the URLs of web inputs for aiohttp, and finds their proxy by the rules in `web.py`."""
 
-from __future__ import annotations
-
 import re
 from urllib.request import getproxies_environment
 

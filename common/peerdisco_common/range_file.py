@@ -1,7 +1,5 @@
 """Presents anything that can be read in byte ranges as a seekable file."""
 
-from __future__ import annotations
-
 import errno
 import io
 from collections.abc import Callable
@@ -10,7 +8,7 @@ from typing import IO, TYPE_CHECKING
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
-ReadAt = Callable[[int, int], bytes]
+type ReadAt = Callable[[int, int], bytes]
 """Takes an offset and a size; returns fewer bytes only at the end of the file."""
 
 

@@ -1,7 +1,5 @@
 """Reads how long an HTTP server asks its client to wait."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from email.utils import parsedate_to_datetime

@@ -5,8 +5,6 @@ control a terminal, or look like a new line, are replaced by their escape sequen
 goes into a pipe or a file stays exact.
 """
 
-from __future__ import annotations
-
 import codecs
 import io
 import re

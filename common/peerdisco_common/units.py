@@ -5,8 +5,6 @@ Pure: it does no I/O and reads no clock.
 Sizes that a user types are in powers of 1024. Listings and the web UI show sizes in powers of 1000.
 """
 
-from __future__ import annotations
-
 import re
 
 UNKNOWN = "\N{EN DASH}"

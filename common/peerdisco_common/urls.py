@@ -16,8 +16,6 @@ Pure: it does no I/O and reads no clock.
 Any other scheme is opened by fsspec or by a function of the job.
 """
 
-from __future__ import annotations
-
 import re
 from urllib.parse import quote, unquote
 

@@ -7,8 +7,6 @@ The proxy comes from `http_proxy`, `https_proxy` and `no_proxy`, lower case befo
 read: jobs would log in with the passwords of the user that runs the node.
 """
 
-from __future__ import annotations
-
 import base64
 import ipaddress
 import urllib.request
@@ -21,7 +19,7 @@ from typing import cast
 from urllib.parse import unquote, unquote_to_bytes, urlsplit
 from urllib.request import Request
 
-Tls = Callable[[str], SSLContext]
+type Tls = Callable[[str], SSLContext]
 
 
 def open_web(

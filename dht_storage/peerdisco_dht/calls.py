@@ -1,16 +1,9 @@
 """Typed descriptions of the remote methods that storage nodes call on each other."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence, Sized
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from peerdisco_common.codec import BadMessage, Message, decode, encode
-
-Q = TypeVar("Q")
-A = TypeVar("A")
-T = TypeVar("T")
 
 
 class Nothing(Message, frozen=True, array_like=True):
@@ -21,7 +14,7 @@ NOTHING = Nothing()
 
 
 @dataclass(frozen=True, slots=True)
-class Method(Generic[Q, A]):
+class Method[Q, A]:
     """The name of a remote method, and the types of its request and response."""
 
     name: str
@@ -34,12 +27,12 @@ def pack(message: object) -> bytes:
     return b"" if message is NOTHING else encode(message)
 
 
-def unpack(data: bytes, kind: type[T]) -> T:
+def unpack[T](data: bytes, kind: type[T]) -> T:
     """Decode a request or response of the type `kind`. Raises BadMessage if `data` is malformed."""
     return NOTHING if kind is Nothing else decode(data, kind)  # type: ignore[return-value]  # T is Nothing
 
 
-def complete(peer: str, responses: Sequence[T], requests: Sized) -> Sequence[T]:
+def complete[T](peer: str, responses: Sequence[T], requests: Sized) -> Sequence[T]:
     """Check that a peer has sent exactly one response per request, and return the responses.
 
     Raises BadMessage if the counts differ.

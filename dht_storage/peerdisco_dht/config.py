@@ -1,7 +1,5 @@
 """Settings of the storage: limits and timeouts. Times are seconds, sizes are bytes."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

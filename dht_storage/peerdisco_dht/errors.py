@@ -3,8 +3,6 @@
 Failed calls between nodes raise OSError, which stays inside this package.
 """
 
-from __future__ import annotations
-
 
 class StorageError(Exception):
     """Base class of all errors that the storage raises to its callers."""

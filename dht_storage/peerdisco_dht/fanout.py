@@ -1,19 +1,14 @@
 """Sends a request to several peers at once, and returns their failures as values."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
 
 from peerdisco_common.codec import BadMessage
 from peerdisco_dht.layout.epochs import StaleEpoch
 from peerdisco_dht.ports import NodeId
 
-T = TypeVar("T")
 
-
-async def ask_all(
+async def ask_all[T](
     peers: Sequence[NodeId], ask: Callable[[NodeId], Awaitable[T]]
 ) -> dict[NodeId, T | Exception]:
     """Call `ask` for all peers concurrently, and return each peer's response or error.

@@ -4,8 +4,6 @@ An *inventory* counts a node's blobs, and is expensive. A *condition* is a summa
 keeps in memory, so it may be requested often.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 

@@ -3,8 +3,6 @@
 The key space is divided into 4,096 partitions, which `layout/placement.py` assigns to nodes.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hashlib
@@ -39,7 +37,7 @@ def key_of_node(node: str) -> bytes:
     """Decode a base32 node ID into its 160-bit key. Raises BadMessage if the ID is invalid."""
     try:
         key = base64.b32decode(node.upper())
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         raise BadMessage(f"invalid node id {node!r:.80}") from None
     if len(key) != KEY_BYTES:
         raise BadMessage(f"invalid node id {node!r:.80}")

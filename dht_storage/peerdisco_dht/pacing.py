@@ -5,14 +5,9 @@ while the node serves clients or runs tasks. The full rate returns a moment afte
 idle node rebuilds lost replicas as fast as it can.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import contextmanager
-from typing import TypeVar
-
-T = TypeVar("T")
 
 STEP = 1000
 """How many items a loop may handle before it yields to the event loop."""
@@ -24,7 +19,7 @@ WAIT_S_MAX = 5.0
 """The longest pause that a throttle imposes. With longer pauses, transfers would time out."""
 
 
-async def in_steps(items: Iterable[T]) -> AsyncIterator[T]:
+async def in_steps[T](items: Iterable[T]) -> AsyncIterator[T]:
     """Iterate over `items`, and let other tasks run after every STEP items.
 
     Use this in long loops, which would otherwise block the event loop for seconds.

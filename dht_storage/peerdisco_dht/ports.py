@@ -3,8 +3,6 @@
 The node passes in the real implementations. The simulator and the tests pass in their own.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import (
     AsyncGenerator,
@@ -20,16 +18,16 @@ from typing import Protocol
 
 NodeId = str
 """A node's 160-bit ID, written as 32 lowercase base32 characters."""
-Address = tuple[str, int]
-Write = tuple[bytes, bytes | None]
+type Address = tuple[str, int]
+type Write = tuple[bytes, bytes | None]
 """One change of a store: a key and its new value, or None to delete the key."""
-FileRange = tuple[str, int, int]
+type FileRange = tuple[str, int, int]
 """A path, an offset and a size."""
 
-CallHandler = Callable[[NodeId, bytes], Awaitable[bytes]]
-FetchHandler = Callable[[NodeId, bytes], AsyncIterator[bytes]]
-PushHandler = Callable[[NodeId, bytes, AsyncIterator[bytes]], Awaitable[bytes]]
-DatagramHandler = Callable[[NodeId, Address, bytes], None]
+type CallHandler = Callable[[NodeId, bytes], Awaitable[bytes]]
+type FetchHandler = Callable[[NodeId, bytes], AsyncIterator[bytes]]
+type PushHandler = Callable[[NodeId, bytes, AsyncIterator[bytes]], Awaitable[bytes]]
+type DatagramHandler = Callable[[NodeId, Address, bytes], None]
 
 
 class Rpc(Protocol):
@@ -89,7 +87,7 @@ class Movers(Protocol):
         ranges: Sequence[FileRange],
         target: Target,
         hashes: Sequence[bytes] = (),
-    ) -> AsyncGenerator[int, None]:
+    ) -> AsyncGenerator[int]:
         """Copy ranges of files from `node` to `target`, and verify them against `hashes`.
 
         Yields the number of newly copied bytes as the transfer progresses.
@@ -151,7 +149,7 @@ class Writer(Protocol):
         """Close the file. This does not make its contents durable, which requires `sync`."""
 
 
-Target = Writer | asyncio.Transport | None
+type Target = Writer | asyncio.Transport | None
 """The destination of a copy: a file, a client's connection, or None to only verify the data."""
 
 

@@ -5,8 +5,6 @@ terminal or on the version of Python. Environment variables have no docstrings; 
 in `variables.toml`. `tests/test_documents.py` fails when a page is out of date.
 """
 
-from __future__ import annotations
-
 import inspect
 import json
 import re
@@ -99,7 +97,7 @@ REST_GUIDES = {
     "Access": "[read-only tokens](../security.md#read-only-tokens) and [secrets](../secrets.md)",
 }
 
-Blocks = Iterator[str]
+type Blocks = Iterator[str]
 """Headings, paragraphs, tables and code of a page."""
 
 

@@ -20,8 +20,6 @@ requests are repeated at growing intervals.
 This module is pure. Read `leader.py` next.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from peerdisco_common.backoff import Backoff

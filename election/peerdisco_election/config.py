@@ -7,8 +7,6 @@ catch up from a snapshot that exceeds its own `snapshot_bytes_max`.
 This module is pure.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

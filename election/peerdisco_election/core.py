@@ -30,8 +30,6 @@ This module is pure: it reads no clock, sends nothing and writes nothing. Each i
 current time and returns a list of effects, and `deadline` says when to call `tick`.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Sequence

@@ -7,8 +7,6 @@ performed at once. Writes complete in order, so a later one implies all earlier 
 This module is pure.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from peerdisco_election.messages import (
@@ -122,6 +120,6 @@ class LeaderChanged:
     group: str = ""
 
 
-Effect = (
+type Effect = (
     Persist | Send | Proposed | Apply | Restore | ReadReady | ReadFailed | Changed | LeaderChanged
 )

@@ -3,8 +3,6 @@
 This module is pure.
 """
 
-from __future__ import annotations
-
 
 class RaftError(Exception):
     """Base class of all errors that this package raises to its callers."""

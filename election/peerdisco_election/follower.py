@@ -7,8 +7,6 @@ all. `suspect` starts the timer, and an election begins when it expires.
 `leader.py` shows how a follower's log is repaired. This module is pure. Read `candidate.py` next.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 

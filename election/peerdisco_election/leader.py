@@ -25,8 +25,6 @@ If the entries that a follower needs have been compacted, it receives a snapshot
 explains why a deposed leader cannot commit. This module is pure.
 """
 
-from __future__ import annotations
-
 import enum
 from collections import deque
 from collections.abc import Sequence

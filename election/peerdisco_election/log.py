@@ -11,8 +11,6 @@ It always holds that first - 1 <= committed <= last, and that stable <= submitte
 `driver/storage.py` describes the format on disk. This module is pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 

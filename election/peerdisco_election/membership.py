@@ -8,8 +8,6 @@ takes effect when it is committed. The README explains why that is safe.
 This module is pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from peerdisco_common.codec import BadMessage, decode, encode

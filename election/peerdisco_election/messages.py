@@ -7,16 +7,12 @@ A message names neither its sender, which the link has authenticated, nor its gr
 `Envelope`. `core.py` and the three roles implement the protocol. This module is pure.
 """
 
-from __future__ import annotations
-
 import enum
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import msgspec
 
 from peerdisco_common.codec import Message
-
-T = TypeVar("T")
 
 Count = Annotated[int, msgspec.Meta(ge=0, lt=2**62)]
 """An index, a term or a length: never negative, and far from any overflow."""

@@ -19,8 +19,6 @@ There are three timeouts. The first two are one election timeout long:
 `driver/groups.py` reports who leads each group, and acts on the timeouts. This module is pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from hashlib import blake2b

@@ -7,8 +7,6 @@ membership change, a quorum is a majority of the new voters together with a majo
 This module is pure.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 

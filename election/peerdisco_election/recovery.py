@@ -11,8 +11,6 @@ the new generation and resigns. It may then join again as a new member.
 This module is pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from peerdisco_election import quorum

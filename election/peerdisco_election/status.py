@@ -1,7 +1,5 @@
 """Read-only descriptions of a Raft group's state, for operators and tests. This module is pure."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -7,8 +7,6 @@ node would accuse many healthy ones.
 This module is pure.
 """
 
-from __future__ import annotations
-
 
 class Awareness:
     """This node's health score, from 0 (healthy) to `limit - 1` (very unhealthy).

@@ -14,8 +14,6 @@ metadata, so that a burst of membership changes cannot starve it.
 This module is pure.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
 

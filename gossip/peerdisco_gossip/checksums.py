@@ -20,8 +20,6 @@ swaps whole lists in one round trip.
 This module is pure.
 """
 
-from __future__ import annotations
-
 import functools
 from hashlib import blake2b
 
@@ -29,7 +27,7 @@ import cbor2
 
 from peerdisco_gossip.limits import ALL_CHECKSUMS_BYTES, BUCKETS, CHECKSUM_BYTES
 
-HashedFields = tuple[str, int, int, int, str, int, tuple[tuple[str, tuple[int, bytes]], ...]]
+type HashedFields = tuple[str, int, int, int, str, int, tuple[tuple[str, tuple[int, bytes]], ...]]
 """The fields of a member's row, except `back_in_s` and `absent_s`, which change with time."""
 
 _FINGERPRINTS_CACHED_MAX = 4096

@@ -10,8 +10,6 @@ never received it or has restarted since. The README explains the consequences, 
 with the cluster key can do.
 """
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass, field
 from typing import Final

@@ -4,8 +4,6 @@ The defaults suit a local network. `GossipConfig.local()` suits several nodes on
 the network has no latency but CPU time is scarce.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

@@ -16,8 +16,6 @@ calls `tick` once `deadline` has passed, and does so before it delivers any late
 tick thus tells the core that this node has stalled, and must not blame others for their silence.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from typing import NamedTuple

@@ -5,8 +5,6 @@ channel's handler, along with the ID of the authenticated sender. Delivery is be
 that cannot be sent or authenticated are dropped and counted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -32,8 +32,6 @@ announces its own shutdown. `merger.py` handles both.
 This module is pure.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from dataclasses import dataclass

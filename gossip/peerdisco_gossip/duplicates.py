@@ -8,8 +8,6 @@ It starts a push-pull with that address, in which each side reports how long the
 it (`StartInfo`). Both sides apply `may_continue` to the same two numbers, so at most one continues.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

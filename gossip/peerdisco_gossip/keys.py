@@ -9,8 +9,6 @@ To rotate keys, first add the new key in second place on every node. Then move i
 every node, and finally remove the old key.
 """
 
-from __future__ import annotations
-
 import base64
 import functools
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ A packet fits into the 1280 bytes that every IPv6 path and common VPN tunnels ca
 never fragmented. `cipher.py` describes the header, and `outbox.py` fills the payload.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 PACKET_BYTES_MAX: Final = 1280 - 40 - 8

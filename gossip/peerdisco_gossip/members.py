@@ -11,8 +11,6 @@ It also raises them when it moves or departs, and when others remember higher nu
 `merger.py` applies claims to the table. This module is pure.
 """
 
-from __future__ import annotations
-
 import enum
 import random
 from collections.abc import Callable, Iterable, Mapping
@@ -24,9 +22,9 @@ from peerdisco_gossip.limits import BUCKETS, CHECKSUM_BYTES, COUNT_MAX
 from peerdisco_gossip.messages import Alive, Claim, Dead, Entry, Left, Row, Suspect
 from peerdisco_gossip.suspicion import Suspicion
 
-Address = tuple[str, int]
-Precedence = tuple[int, int, int]
-SaysEphemeral = Callable[[str, bytes], bool]
+type Address = tuple[str, int]
+type Precedence = tuple[int, int, int]
+type SaysEphemeral = Callable[[str, bytes], bool]
 """A function that returns True if a metadata key and value mark a member as ephemeral."""
 
 

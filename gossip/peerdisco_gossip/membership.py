@@ -5,8 +5,6 @@ the effects that it returns. One timer wakes the core at its deadline. The deadl
 before each datagram, so that a flood of packets cannot delay the protocol's timeouts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
@@ -30,7 +28,7 @@ from peerdisco_gossip.outbox import Effect, PushPull, Send
 PUSH_PULLS_MAX: Final = 4
 """The maximum number of concurrent push-pulls. Any beyond this are skipped, not queued."""
 
-Subscriber = Callable[[MemberChanged], None]
+type Subscriber = Callable[[MemberChanged], None]
 
 _log = logging.getLogger(__name__)
 

@@ -21,8 +21,6 @@ others say about it. The README lists what a malicious insider can still do.
 This module is pure.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final, assert_never
 

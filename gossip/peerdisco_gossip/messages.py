@@ -10,12 +10,10 @@ Decoding raises only `BadMessage`.
 This module is pure.
 """
 
-from __future__ import annotations
-
 import functools
 import ipaddress
 import math
-from typing import Annotated, ClassVar, TypeVar
+from typing import Annotated, ClassVar
 
 import msgspec
 
@@ -29,8 +27,6 @@ from peerdisco_gossip.limits import (
     METADATA_KEYS_MAX,
     METADATA_VALUE_BYTES_MAX,
 )
-
-T = TypeVar("T")
 
 NodeId = Annotated[str, msgspec.Meta(pattern=r"\A[a-z2-7]{32}\Z")]
 Count = Annotated[int, msgspec.Meta(ge=0, le=COUNT_MAX)]
@@ -127,7 +123,7 @@ class Metadata(Message, frozen=True, array_like=True, tag=5):
     value: Value
 
 
-Claim = Alive | Suspect | Dead | Left
+type Claim = Alive | Suspect | Dead | Left
 """An update about the state of a node; `state` is the value of a `MemberState`."""
 
 Update = Alive | Suspect | Dead | Left | Metadata

@@ -4,8 +4,6 @@ The driver performs the effects in order after each input. Every packet carries 
 updates as fit, so that most news spreads without packets of its own (SWIM, section 4.1).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -34,7 +32,7 @@ class PushPull:
     address: Address
 
 
-Effect = Send | PushPull | MemberChanged
+type Effect = Send | PushPull | MemberChanged
 
 
 class Outbox:

@@ -22,8 +22,6 @@ number:
 9. Leaving `serve()` does not wait for the handlers. Our `aclose` does.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import functools
@@ -43,7 +41,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 Address = tuple[str, int]
-OnDatagram = Callable[[Address, bytes], bool]
+type OnDatagram = Callable[[Address, bytes], bool]
 """A callback that handles a datagram and returns True if it is authentic. It must not block."""
 
 SESSIONS_MAX: Final = 4096
@@ -141,7 +139,7 @@ class _Socket:
             # The buffer must hold a burst from the whole cluster while the event loop is busy.
             bound.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
             granted_bytes = bound.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF)
-        except (OSError, AttributeError):
+        except OSError, AttributeError:
             self.stats["socket_errors"] += 1  # the system's default has to suffice
         else:
             if 0 < granted_bytes < RECEIVE_BUFFER_BYTES:  # Linux caps the size at net.core.rmem_max
@@ -439,7 +437,7 @@ def _to_socket_address(address: Address, *, is_ipv6: bool) -> Address | None:
         return None
     try:
         socket.inet_pton(socket.AF_INET6 if ":" in host else socket.AF_INET, host)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     if ":" in host:
         return address if is_ipv6 else None

@@ -7,8 +7,6 @@ member is probed within two cycles.
 This module is pure.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 

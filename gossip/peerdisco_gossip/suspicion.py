@@ -7,8 +7,6 @@ it is 24 seconds at first, and 14, 8.2 and 4 seconds after one, two and three co
 `merger.py` starts and ends suspicions. This module is pure.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
 

@@ -5,8 +5,6 @@ The commands are listed in `start.py`; each is imported when it is used, so that
 starts quickly. Start reading there.
 """
 
-from __future__ import annotations
-
 
 def main() -> None:
     """Run the command line and exit."""

@@ -1,7 +1,5 @@
 """The commands `peerdisco backup` and `peerdisco restore`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import wraps

@@ -1,7 +1,5 @@
 """Commands that list and delete cached task outputs, and the outputs that failed jobs keep."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Commands about the cluster itself: status, nodes, version."""
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING, Any
 

@@ -8,8 +8,6 @@ rejected. For example, with the argument `a b`:
     echo "file: {}"     becomes    echo "file: "'a b'""
 """
 
-from __future__ import annotations
-
 import codecs
 import os
 import posixpath

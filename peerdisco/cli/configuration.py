@@ -1,7 +1,5 @@
 """Reads a node's options from files and the environment; `settings.py` shows them."""
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Mapping
 from typing import Any

@@ -3,8 +3,6 @@
 The upload and download commands are in `transfer.py`, and the maintenance commands in `upkeep.py`.
 """
 
-from __future__ import annotations
-
 import sys
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any

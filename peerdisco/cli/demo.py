@@ -1,7 +1,5 @@
 """`peerdisco demo`: one job on three nodes, one of which is killed; see `peerdisco.demo`."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The command `peerdisco deploy`: its options, questions and output. See `peerdisco/deploy/`."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

@@ -3,8 +3,6 @@
 Such a call means the same as `peerdisco job submit`.
 """
 
-from __future__ import annotations
-
 import ast
 import io
 import symtable
@@ -47,7 +45,7 @@ class RunOrSubmit(click.Command):
             return True
         try:
             source = _Source(Path(program))
-        except (OSError, SyntaxError, ValueError):
+        except OSError, SyntaxError, ValueError:
             return False
         if not source.is_script:
             return source.defines_job or source.may_import_job

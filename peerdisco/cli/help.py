@@ -1,7 +1,5 @@
 """Prints the short help of the `peerdisco` command. `--help-all` prints the complete help."""
 
-from __future__ import annotations
-
 import click
 
 from peerdisco.cli.configuration import ConfiguredGroup

@@ -1,7 +1,5 @@
 """The `peerdisco job` commands, and the resolution of job names such as `@` and `@?TEXT`."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time
@@ -751,7 +749,7 @@ def _parse_argument(name: str, text: str) -> Any:
         return text
     try:
         return literal_eval(text)
-    except (SyntaxError, ValueError):
+    except SyntaxError, ValueError:
         from peerdisco.cli.program import load_function
 
         return load_function(text) if name in FUNCTION_OPTIONS else text

@@ -1,7 +1,5 @@
 """Prints a job's plans, counters, timings and stack traces, for `job show` and `job stack`."""
 
-from __future__ import annotations
-
 import shlex
 import time
 from collections.abc import Iterator, Sequence

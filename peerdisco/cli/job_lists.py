@@ -1,7 +1,5 @@
 """The `job list` command, and the job search that it shares with `job purge`."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Prints the output of a run's program, or the lines that a job's tasks have printed."""
 
-from __future__ import annotations
-
 import codecs
 from datetime import UTC, datetime
 from functools import partial

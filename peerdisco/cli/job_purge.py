@@ -1,7 +1,5 @@
 """Purges many jobs at once with `job purge`, or automatically with `job retention`."""
 
-from __future__ import annotations
-
 import re
 import sys
 import time

@@ -1,7 +1,5 @@
 """Confirmation prompts that job commands show before an action that is hard to undo."""
 
-from __future__ import annotations
-
 import sys
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Commands about the layout: which nodes hold data, what a change would move, and lookups."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import click

@@ -5,8 +5,6 @@ the simulator can add one without an import. A PeerdiscoError ends the command w
 message on standard error and its exit code; an OSError, with the system's message and exit code 1.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from importlib import import_module
 from types import MappingProxyType

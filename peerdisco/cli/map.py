@@ -3,8 +3,6 @@
 It calls `peerdisco.map` with a `Shell` on the lines that `command_lines.py` makes.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import shlex
@@ -392,7 +390,7 @@ def _print_resumably(
     exit_code = 0
     try:
         exit_code = _print_outcomes(commands, output, keep_order=keep_order)
-    except (KeyboardInterrupt, JobError, CancelledError):
+    except KeyboardInterrupt, JobError, CancelledError:
         exit_code = OWN_ERROR
         raise
     finally:

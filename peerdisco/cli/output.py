@@ -4,8 +4,6 @@ Colours and box-drawing characters are used only if standard output is a termina
 not set. Piped data is unchanged, and `peerdisco_common.terminal` escapes data for a terminal.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -3,8 +3,6 @@
 Programs that were written for Disco run, too: their imports of `disco` find `peerdisco.disco`.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import sys

@@ -1,7 +1,5 @@
 """Commands about Raft groups: the one that agrees on the layout, and one for each running job."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import click

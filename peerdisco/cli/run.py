@@ -1,7 +1,5 @@
 """`peerdisco run`: runs a whole Python program on the cluster, and streams its output."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """`peerdisco schedule`: runs programs at fixed times, or after a tag has changed."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """`peerdisco secret`: store the API keys and passwords that jobs need."""
 
-from __future__ import annotations
-
 import codecs
 import re
 import sys

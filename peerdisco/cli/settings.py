@@ -1,7 +1,5 @@
 """`peerdisco config`: the options and settings of a node, with their origins and meanings."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Lets a command clean up when it is terminated by a signal."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """`peerdisco sql`: run one SQL query, and print its rows or write them to a target."""
 
-from __future__ import annotations
-
 import codecs
 import os
 import sys

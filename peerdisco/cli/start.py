@@ -1,7 +1,5 @@
 """The command `peerdisco`, which starts or restarts a node, and the list of subcommands."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`peerdisco job stream`: jobs of shell commands."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal

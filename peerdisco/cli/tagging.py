@@ -1,7 +1,5 @@
 """Options and helpers shared by the commands of `peerdisco ddfs`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from functools import wraps
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """`peerdisco token`: create, list and revoke access for programs, machines and browsers."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 import time

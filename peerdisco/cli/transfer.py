@@ -1,7 +1,5 @@
 """Commands of `peerdisco ddfs` that upload and download: push, chunk, pull, cat, xcat."""
 
-from __future__ import annotations
-
 import errno
 import math
 import os

@@ -1,7 +1,5 @@
 """Commands of `peerdisco ddfs` that maintain the storage: space, scrubs, quotas and garbage."""
 
-from __future__ import annotations
-
 import sys
 import time
 from functools import partial

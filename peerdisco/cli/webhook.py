@@ -1,7 +1,5 @@
 """`peerdisco webhook`: choose where the cluster reports failed schedules and lost nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """`peerdisco worker`: runs workers in other languages, and tests them against the protocol."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from pathlib import Path

@@ -4,21 +4,16 @@ Each method runs the corresponding method of `DDFS` in one of asyncio's worker t
 become asynchronous iterators, which fetch each item on demand.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterator
 from contextvars import copy_context
 from functools import partial
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate
 
 from peerdisco.client.ddfs import DDFS
 from peerdisco.client.resolve import Peer
 
 if TYPE_CHECKING:
     from asyncio import Future
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class _End:
@@ -28,13 +23,13 @@ class _End:
 _END = _End()
 
 
-async def _in_thread(function: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
+async def _in_thread[T](function: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
     import asyncio  # slow to import, and already loaded where this is called
 
     return await asyncio.to_thread(function, *args, **kwargs)
 
 
-def _async_method(
+def _async_method[**P, T](
     method: Callable[Concatenate[DDFS, P], T],
 ) -> Callable[Concatenate[AsyncDDFS, P], Coroutine[Any, Any, T]]:
 
@@ -46,7 +41,7 @@ def _async_method(
     return run
 
 
-def _async_iterator_method(
+def _async_iterator_method[**P, T](
     method: Callable[Concatenate[DDFS, P], Iterator[T]],
 ) -> Callable[Concatenate[AsyncDDFS, P], AsyncIterator[T]]:
     generate = _to_async_generator(method)
@@ -59,7 +54,9 @@ def _async_iterator_method(
     return run
 
 
-def _to_async_generator(function: Callable[P, Iterator[T]]) -> Callable[P, AsyncIterator[T]]:
+def _to_async_generator[**P, T](
+    function: Callable[P, Iterator[T]],
+) -> Callable[P, AsyncIterator[T]]:
     """Wrap a generator function as an asynchronous one that fetches each item in a thread."""
 
     async def run(*args: P.args, **kwargs: P.kwargs) -> AsyncIterator[T]:

@@ -1,7 +1,5 @@
 """Builds a function's `CallLimits` from the options of `peerdisco.map` or a dataset step."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 from contextlib import suppress

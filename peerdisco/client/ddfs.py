@@ -5,8 +5,6 @@ methods and their arguments have the same names and order as in Disco. `tagging/
 tag names, `storage/` turns inputs into blobs, and `async_ddfs.py` provides the methods for asyncio.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial
@@ -69,7 +67,7 @@ TOKENS = {"ddfs:read-token": TagTokenKind.READ, "ddfs:write-token": TagTokenKind
 URLS = "ddfs:urls"
 """The read-only attribute that contains a tag's entries."""
 
-Urls = Iterable[str | Sequence[str]]
+type Urls = Iterable[str | Sequence[str]]
 """The entries of a tag. Each entry is a URL, or the replica URLs of one blob or file."""
 
 

@@ -3,8 +3,6 @@
 A truncated or damaged input raises an error, and never appears as a shorter input.
 """
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ The node has its own thread and its own event loop, and stops when the process e
 fault tolerance, and prints a notice when it starts. Next: `peerdisco/node/startup/embedded.py`.
 """
 
-from __future__ import annotations
-
 import sys
 
 from peerdisco.client.transport.forking import at_exit

@@ -5,8 +5,6 @@ Pure: it does no I/O and reads no clock.
 The base class and the exit codes are in `peerdisco.errors`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, NoReturn

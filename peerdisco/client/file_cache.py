@@ -4,15 +4,11 @@ Each key identifies one version of a file: a blob, which never changes, or a pat
 modification time.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
-from typing import Any, TypeVar
+from typing import Any
 
 from peerdisco.client.transport.forking import ModuleLock
-
-T = TypeVar("T")
 
 BYTES_MAX = 32 << 20
 ENTRY_BYTES_MAX = 4 << 20
@@ -48,7 +44,7 @@ class FileCache:
                 _, (_, evicted_bytes) = self._entries.popitem(last=False)
                 self._total_bytes -= evicted_bytes
 
-    def get_or_read(
+    def get_or_read[T](
         self, key: Hashable, read: Callable[[], T], measure: Callable[[T], int] = lambda _: 0
     ) -> T:
         """Return the value for a key. If it is missing, call `read` and store the result."""

@@ -29,8 +29,6 @@ address that works there too.
 Install `peerdisco[fsspec]`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys
@@ -521,7 +519,7 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
     def _size(self, tag: TagView) -> int | None:
         try:
             return self._contents(tag).size
-        except (BadInput, TokenNeeded):
+        except BadInput, TokenNeeded:
             return None
 
     def _open(self, path: str, mode: str = READ, **options: Any) -> DDFSFile:

@@ -4,8 +4,6 @@ Outputs of this cluster's jobs are read from this cluster. Any other such URL is
 to a Disco cluster, and is read from its host at DISCO_PORT.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Iterator

@@ -5,8 +5,6 @@ so repeating a submission is harmless. `peerdisco/spec/job_options.py` describes
 `jobs/planning.py` and `jobs/packing.py` turn them into a job pack.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import sys
@@ -70,8 +68,8 @@ PAUSE_S = 0.05
 REFUSALS = range(400, 500)
 """The HTTP statuses that prove that a submission created no job. After others, a job may exist."""
 NOT_FOUND = 404
-Streams = Callable[..., Any] | Sequence[Callable[..., Any]]
-ByInput = Callable[..., Any] | Mapping[str, Callable[..., Any] | None]
+type Streams = Callable[..., Any] | Sequence[Callable[..., Any]]
+type ByInput = Callable[..., Any] | Mapping[str, Callable[..., Any] | None]
 """A function for all inputs, or a mapping from the names in `inputs` to functions."""
 
 

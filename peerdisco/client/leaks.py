@@ -3,8 +3,6 @@
 Only the secrets that the current run has declared are searched for.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 

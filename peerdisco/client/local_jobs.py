@@ -5,8 +5,6 @@ request, the job is *published*: a job with the same name copies the computed ro
 of the node's routes then work for the job, and its result URLs are ordinary blobs.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 

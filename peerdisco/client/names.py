@@ -1,7 +1,5 @@
 """Generates job names, and the names of a job's owner and input tag."""
 
-from __future__ import annotations
-
 import getpass
 import os
 import re
@@ -44,7 +42,7 @@ def owner() -> str:
         return attempt.owner
     try:
         user = getpass.getuser()
-    except (ImportError, OSError, KeyError):  # no such user, as in many containers, or on Windows
+    except ImportError, OSError, KeyError:  # no such user, as in many containers, or on Windows
         user = "unknown"
     name = f"{user}@{socket.gethostname()}"
     return "".join(char if char.isprintable() else "?" for char in name)  # a host may have any name

@@ -4,13 +4,11 @@ Results and the sources of uploads are both read through this module. Tags and i
 by the caller; see `tagging/walking.py` and `indexes.py`.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from pathlib import Path
-from typing import IO, Any, TypeVar
+from typing import IO, Any
 from urllib.parse import unquote, urlsplit
 
 from peerdisco.client.cluster import Cluster
@@ -21,11 +19,9 @@ from peerdisco_common.local_paths import from_url_path
 from peerdisco_common.rest.disco_urls import blob_of
 from peerdisco_common.rest.file_names import file_name, readable
 
-T = TypeVar("T")
-
 OPEN_TIMEOUT_S = 30.0
 
-Reader = Callable[..., Iterable[Any]]
+type Reader = Callable[..., Iterable[Any]]
 """A function that receives a binary file, its size and its URL, and yields the file's records."""
 
 
@@ -85,7 +81,7 @@ def read_any(cluster: Cluster, replicas: Sequence[str], reader: Reader) -> Itera
     return _with_failover(replicas, records, name)
 
 
-def _with_failover(
+def _with_failover[T](
     replicas: Sequence[str],
     items_of: Callable[[str], AbstractContextManager[Iterable[T]]],
     name: str = "",

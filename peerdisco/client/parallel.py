@@ -1,19 +1,14 @@
 """A thread pool for many transfers, which stops them all at the first failure."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from threading import Event
-from typing import IO, Self, TypeVar
+from typing import IO, Self
 
 from peerdisco.client.storage.chunks import Stopped
 from peerdisco.client.storage.sources import COPY_BYTES
 from peerdisco.client.waiting import wait_for_result
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 THREADS = 8
 """The number of threads, which equals the number of idle connections that a session keeps."""
@@ -35,7 +30,7 @@ class Pool:
         self._stopped.set()
         self._threads.shutdown(cancel_futures=True)
 
-    def map(self, function: Callable[[T], R], items: Iterable[T]) -> Iterator[R]:
+    def map[T, R](self, function: Callable[[T], R], items: Iterable[T]) -> Iterator[R]:
         """Apply a function in the threads, and yield the results in the order of the items."""
         futures: deque[Future[R]] = deque()
         for item in items:

@@ -1,7 +1,5 @@
 """`Remembered`, which deletes selected memoized results and uploads local results to a cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Builds the paths, headers and query parameters of `Cluster`'s requests, and checks arguments."""
 
-from __future__ import annotations
-
 import functools
 from numbers import Integral
 from urllib.parse import quote

@@ -8,8 +8,6 @@ share one `Cluster`. A local node with an open port requires a token, which the 
 node finds in `identity/client`.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import suppress
@@ -51,7 +49,7 @@ PROBE_TIMEOUT_S = 10.0
 """A generous timeout, since data would be lost in an embedded node if a busy node seemed absent."""
 CLUSTERS_MAX = 16
 
-Peer = str | Cluster | None
+type Peer = str | Cluster | None
 """A cluster, its address or client string, or None for the default."""
 
 _starting = ModuleLock()

@@ -4,8 +4,6 @@ Results are untrusted by default: only plain data and the program's own data cla
 so reading never runs code from a result. `trusted=True` unpickles everything.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext
 from typing import IO, Any, BinaryIO, Protocol, cast, runtime_checkable

@@ -4,16 +4,12 @@ Several parts of the planner need the cluster's status or the entries of the sam
 costs a round trip, and the responses would only differ if the cluster changed at that moment.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
-from typing import Any, TypeVar
+from typing import Any
 
 from peerdisco_common.contexts import assigned
-
-T = TypeVar("T")
 
 _answers: ContextVar[dict[Hashable, Any] | None] = ContextVar("reused_answers", default=None)
 
@@ -26,7 +22,7 @@ def reused_answers() -> AbstractContextManager[None]:
     return assigned(_answers, {})
 
 
-def ask_once(question: Hashable, ask: Callable[[], T]) -> T:
+def ask_once[T](question: Hashable, ask: Callable[[], T]) -> T:
     """Call `ask` and return its result, caching the result under the key `question`.
 
     The result is cached only inside a `reused_answers` block.

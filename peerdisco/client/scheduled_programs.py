@@ -1,7 +1,5 @@
 """Uploads the program of a schedule, together with the wheels of its packages."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from peerdisco.client.cluster import Cluster

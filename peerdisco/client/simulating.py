@@ -5,8 +5,6 @@ which every process asks before it connects to a node or writes outside the clus
 `simulations/peerdisco_sim/userprogram/supervisor.py`.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Iterator
@@ -112,7 +110,7 @@ def report(event: Event) -> str:
             connection.sendall(msgspec.json.encode(event) + b"\n")
             with connection.makefile("rb") as reply:
                 return msgspec.json.decode(reply.readline(), type=str)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return (
             "this process belongs to a simulation that has ended, so it can neither use a cluster "
             f"nor write tables. Outside a simulation, unset {VARIABLE}"

@@ -1,7 +1,5 @@
 """Compares the locations of tables, which users can write in several ways."""
 
-from __future__ import annotations
-
 import os
 
 from peerdisco.client.tagging.tagnames import parse_tag

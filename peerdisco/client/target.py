@@ -5,8 +5,6 @@ A plain list of addresses is meant for loopback and for private networks. A clie
 `http://:<token>@127.0.0.1:8989`, a form that other tools understand, carries a token over loopback.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 

@@ -1,12 +1,9 @@
 """The tokens of a cluster, as `Cluster.tokens`: create, list and revoke them."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import TypeVar
 from urllib.parse import quote, urlsplit
 
 import msgspec
@@ -27,8 +24,6 @@ from peerdisco.security.tokens import (
 from peerdisco_common.addresses import Address, format_address
 from peerdisco_common.rest.messages import USER_HEADER, ClientString, JoinCommand, LoginLink
 from peerdisco_common.rest.tokens import NewToken, Revoke, Revoked, TokenPage
-
-T = TypeVar("T", ClientString, JoinCommand, LoginLink)
 
 PATH = "/api/v1/tokens"
 CLOSED_PORT = (
@@ -135,7 +130,9 @@ class Tokens:
         is_other = bool(target.fingerprint) and own != self._session.addresses[0]
         return is_other and not responds_at(own, target)
 
-    def _new(self, path: str, kind: type[T], request: NewToken) -> T:
+    def _new[T: (ClientString, JoinCommand, LoginLink)](
+        self, path: str, kind: type[T], request: NewToken
+    ) -> T:
         headers = {USER_HEADER: quote(owner(), safe="@")}
         created = self._session.call("POST", path, kind, value=request, headers=headers)
         if request != NewToken() and not created.id:

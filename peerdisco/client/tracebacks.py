@@ -1,19 +1,13 @@
 """Shortens the tracebacks of users' mistakes, so that they end at the user's own line."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Collection
 from functools import wraps
 from inspect import isfunction
 from opcode import opname
 from traceback import walk_tb
-from typing import ParamSpec, TypeVar
 
 from peerdisco.errors import PeerdiscoError
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _OPERATORS = ("__getattr__", "__getitem__", "__len__", "__iter__", "__bool__")
 _MISTAKES = (TypeError, ValueError, AttributeError)
@@ -21,7 +15,7 @@ _SHORTENED = "_peerdisco_shortened"
 """Marks an expected error, whose shortened traceback no longer shows the `raise` statement."""
 
 
-def with_short_traceback(function: Callable[P, T]) -> Callable[P, T]:
+def with_short_traceback[**P, T](function: Callable[P, T]) -> Callable[P, T]:
     """Decorate a public function so that expected errors omit peerdisco's internal frames.
 
     An unexpected exception keeps its whole traceback, which a bug report needs.
@@ -43,7 +37,7 @@ def with_short_traceback(function: Callable[P, T]) -> Callable[P, T]:
     return call
 
 
-def with_short_tracebacks(cls: type[T]) -> type[T]:
+def with_short_tracebacks[T](cls: type[T]) -> type[T]:
     """Apply `with_short_traceback` to every public method of a class."""
     for name, member in list(vars(cls).items()):
         if isfunction(member) and (name in _OPERATORS or not name.startswith("_")):

@@ -4,8 +4,6 @@ On Windows, Python handles a signal only after a wait for a lock, queue or futur
 waits are therefore split into short ones there.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 import time
@@ -13,9 +11,7 @@ from collections.abc import Iterator
 from concurrent.futures import Future
 from contextlib import suppress
 from queue import Empty, SimpleQueue
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 SLICE_S = 0.2 if sys.platform == "win32" else None
 """The longest single wait, or None on platforms where a signal interrupts any wait."""
@@ -35,7 +31,7 @@ def slice_timeout(timeout_s: float | None = None) -> Iterator[float | None]:
     yield max(0.0, left_s)
 
 
-def wait_until_done(future: Future[T], timeout_s: float | None = None) -> None:
+def wait_until_done[T](future: Future[T], timeout_s: float | None = None) -> None:
     """Wait for a future. Raises TimeoutError and CancelledError, but not the future's own error."""
     for slice_s in slice_timeout(timeout_s):
         with suppress(TimeoutError):
@@ -44,13 +40,13 @@ def wait_until_done(future: Future[T], timeout_s: float | None = None) -> None:
     raise TimeoutError
 
 
-def wait_for_result(future: Future[T]) -> T:
+def wait_for_result[T](future: Future[T]) -> T:
     """Return the result of a future, or raise its error."""
     wait_until_done(future)
     return future.result()
 
 
-class InterruptibleFuture(Future[T]):
+class InterruptibleFuture[T](Future[T]):
     """A future that waits in short slices, so that Ctrl-C works on Windows."""
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
@@ -67,7 +63,7 @@ def create_future() -> Future[Any]:
     return Future() if SLICE_S is None else InterruptibleFuture()
 
 
-def take_next(queue: SimpleQueue[T], timeout_s: float | None) -> T:
+def take_next[T](queue: SimpleQueue[T], timeout_s: float | None) -> T:
     """Remove and return the next item of a queue. Raises Empty after the timeout."""
     for slice_s in slice_timeout(timeout_s):
         with suppress(Empty):

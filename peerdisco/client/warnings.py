@@ -1,7 +1,5 @@
 """Warnings that point at the user's code, and suggestions for mistyped names."""
 
-from __future__ import annotations
-
 import sys
 import warnings
 from collections.abc import Iterable, Iterator

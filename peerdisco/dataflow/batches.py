@@ -5,8 +5,6 @@ Pure: it does no I/O and reads no clock.
 pyarrow is imported only when a table is read or requested.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, BinaryIO

@@ -6,8 +6,6 @@ Records are stored long after their function yielded them, so an error names the
 key and value. `collect.py` uses this buffer.
 """
 
-from __future__ import annotations
-
 import pickle
 from bisect import bisect_right
 from typing import Any

@@ -8,8 +8,6 @@ it is called once more per label, with `(None, None, buffer, True, params)`. The
 responsible for emptying its buffer and for the memory that it takes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Any
@@ -31,7 +29,7 @@ from peerdisco.dataflow.segments import Segment, SegmentWriter
 from peerdisco.dataflow.snapshot_records import snapshot
 from peerdisco.dataflow.sums import add_up
 
-Combiner = Callable[[Any, Any, dict[Any, Any], bool, Any], Iterable[tuple[Any, Any]] | None]
+type Combiner = Callable[[Any, Any, dict[Any, Any], bool, Any], Iterable[tuple[Any, Any]] | None]
 
 
 class CombiningCollector:

@@ -8,8 +8,6 @@ An empty hunk ends a stream; a file may hold several streams. Lines are written 
 as in Disco, and decoded like the lines of any text.
 """
 
-from __future__ import annotations
-
 import io
 import pickle
 import zlib
@@ -32,7 +30,7 @@ EMPTY_BYTES_MAX = len(zlib.compress(b""))
 _STRINGS = b"TUS"
 """The opcodes with which the pickle of a Python 2 string starts."""
 
-DecodeLine = Callable[[bytes], Any]
+type DecodeLine = Callable[[bytes], Any]
 
 
 class DiscoWriter:

@@ -5,8 +5,6 @@ Pure: it does no I/O and reads no clock.
 The keys themselves are kept instead of their hashes, so that an error is never false.
 """
 
-from __future__ import annotations
-
 import math
 from sys import getsizeof
 from typing import Any

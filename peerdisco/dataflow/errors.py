@@ -3,8 +3,6 @@
 Pure: it does no I/O and reads no clock.
 """
 
-from __future__ import annotations
-
 import reprlib
 
 from peerdisco_common.urls import mask_web_logins

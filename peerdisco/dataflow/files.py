@@ -6,8 +6,6 @@ A worker process implements it on the node's data directory, the simulator on a 
 tests on a dictionary.
 """
 
-from __future__ import annotations
-
 import io
 from typing import Any, BinaryIO, Protocol
 

@@ -7,8 +7,6 @@ All compression methods share one entry. `texts/compression.py` tells them apart
 too. Text encodings are handled by `texts/decoding.py`. This module is pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
@@ -72,7 +70,7 @@ class TextIndex(Protocol):
         """
 
 
-OpenFile = Callable[[], AbstractContextManager[Any]]
+type OpenFile = Callable[[], AbstractContextManager[Any]]
 
 
 @dataclass(frozen=True, slots=True, eq=False)

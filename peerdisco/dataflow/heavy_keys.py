@@ -6,8 +6,6 @@ All records of a key go to one reduce task, however many partitions there are. T
 up what the maps report (`coordination/state/forecasts.py`).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress

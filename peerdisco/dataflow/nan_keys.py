@@ -6,8 +6,6 @@ no clock.
 NaN here means any number or time that does not equal itself. `ordering.py` uses this module.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import fields, is_dataclass
 from functools import total_ordering

@@ -6,8 +6,6 @@ Pure: it does no I/O and reads no clock.
 recognised only by readers that expect records.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import BinaryIO

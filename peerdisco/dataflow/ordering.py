@@ -6,8 +6,6 @@ Distinct records and their counts are sorted as columns, and expanded only after
 the memory limit goes through an external merge sort.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, compress, islice, pairwise, repeat
@@ -27,7 +25,7 @@ from peerdisco.dataflow.snapshot_records import PLAIN
 from peerdisco.native import Counts
 from peerdisco.spec.reports.timing import Phase
 
-SortKey = Callable[[Any], Any] | None
+type SortKey = Callable[[Any], Any] | None
 
 _ORDERED = frozenset([str, bytes, int, bool])
 """Types of which any two values have an order, so that no check is needed."""

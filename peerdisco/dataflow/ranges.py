@@ -7,8 +7,6 @@ one label, and any bounds give a total order: a poor sample costs only balance. 
 are a list, those of tables a table (`columns/ranges.py`); a `KeyKind` hides the difference.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from itertools import accumulate, chain, compress, repeat

@@ -7,19 +7,15 @@ Job packs name the built-in readers by reference, so a node finds the kind on it
 reader, whichever release made the pack.
 """
 
-from __future__ import annotations
-
 import csv
 import enum
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from types import FunctionType
-from typing import Any, TypeVar
+from typing import Any
 
 from peerdisco.program.bytecode import may_use_argument
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 _ATTRIBUTE = "peerdisco_reads"
 
@@ -73,7 +69,7 @@ def has_quoting(option: int | None) -> bool:
     return option is not False and option != csv.QUOTE_NONE
 
 
-def reads(kind: ReaderKind) -> Callable[[F], F]:
+def reads[F: Callable[..., Any]](kind: ReaderKind) -> Callable[[F], F]:
     """Return a decorator that declares the `ReaderKind` of a reader function."""
 
     def declare(reader: F) -> F:

@@ -6,8 +6,6 @@ far cheaper than copying and storing it again for each record. See `snapshot_rec
 This module is pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial

@@ -20,8 +20,6 @@ This module does not decide whom to trust: `values/trust.py` unpickles untrusted
 `records.py` has the iterators over records that most callers want.
 """
 
-from __future__ import annotations
-
 import io
 import pickle
 import struct
@@ -327,7 +325,7 @@ def dumps_columns(batch: Batch) -> bytes:
         return _dumps_small(columns)
     try:
         data = pickle.dumps(columns, 5)
-    except (pickle.PicklingError, AttributeError, TypeError, RecursionError):
+    except pickle.PicklingError, AttributeError, TypeError, RecursionError:
         pass
     else:
         if not any(_pickle_module_name(module) in data for module in own_modules()):

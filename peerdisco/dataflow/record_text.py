@@ -5,8 +5,6 @@ Pure: it does no I/O and reads no clock.
 Records of any other kind raise NoText. `formats.py` supplies the records, batch by batch.
 """
 
-from __future__ import annotations
-
 import io
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
@@ -17,7 +15,7 @@ from peerdisco.dataflow.errors import NoText, UnsafeRecord
 from peerdisco.dataflow.texts.streams import join_blocks, peek
 from peerdisco_common.range_file import ReadAt
 
-ReadBatches = Callable[[BinaryIO], Iterable[Iterator[Any]]]
+type ReadBatches = Callable[[BinaryIO], Iterable[Iterator[Any]]]
 """Yields the records of each batch in a file, and reads no further than that batch."""
 
 

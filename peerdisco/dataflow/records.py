@@ -5,8 +5,6 @@ Pure: it does no I/O and reads no clock.
 `formats.py` knows the formats; `ordering.py` sorts and groups records for a reduce.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, BinaryIO
 

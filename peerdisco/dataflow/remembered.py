@@ -5,8 +5,6 @@ See `spec/calls/remembered.py`. Pure: it does no I/O and reads no clock.
 Each is pickled like the result of an item, and compressed if it is large enough.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import pickle
 from collections.abc import Iterator

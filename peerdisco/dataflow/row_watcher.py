@@ -5,8 +5,6 @@ Pure: it does no I/O and reads no clock.
 Outside a task there is no watcher, and a bad row is an error. See `worker/bad_records.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 

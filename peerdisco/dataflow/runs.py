@@ -11,8 +11,6 @@ once counting has proved not to pay.
 Counting reorders the records of one task, so readers must not rely on their order.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

@@ -8,8 +8,6 @@ node follow one another in one file (`peerdisco/spec/shuffle/output_index.py`); 
 each. `collect.py` decides when to spill.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, nullcontext
 from functools import partial

@@ -6,8 +6,6 @@ A function may change a list or an object after yielding it, so all mutable part
 copied before the function resumes. See also `record_copier.py` and `collect.py`.
 """
 
-from __future__ import annotations
-
 import copyreg
 import pickle
 import sys
@@ -22,9 +20,9 @@ from typing import Any
 
 from peerdisco import native
 
-Memo = dict[int, Any]
+type Memo = dict[int, Any]
 """The copies within one record by the ids of their originals, as `deepcopy` keeps them."""
-Copier = Callable[[Any, Memo], Any]
+type Copier = Callable[[Any, Memo], Any]
 
 EARLIER = 0
 """The memo key that holds an earlier record's copies, which `record_copier.py` keeps."""

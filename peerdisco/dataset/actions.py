@@ -1,7 +1,5 @@
 """The actions of a dataset, which pass its plan to `execution/running.py`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal

@@ -1,17 +1,12 @@
 """Error hints that map pandas, Polars, Spark and Ray names to their dataset equivalents."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping
 from functools import wraps
-from typing import NoReturn, ParamSpec, TypeVar
+from typing import NoReturn
 
 from peerdisco.client.warnings import did_you_mean
 from peerdisco.dataset.plan.hints import ALIAS
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 DATASET_HINTS = {
     "first display glimpse preview": "use show() or head()",
@@ -118,7 +113,7 @@ def refuse_attribute(owner: object, name: str, hints: Mapping[str, str], fallbac
     raise AttributeError(f"{type(owner).__name__} has no {name!r}{hint}")
 
 
-def with_argument_hints(method: Callable[P, T]) -> Callable[P, T]:
+def with_argument_hints[**P, T](method: Callable[P, T]) -> Callable[P, T]:
     """Decorate a method to give a hint if it receives a keyword from another library's API.
 
     The hint is part of the TypeError.
@@ -135,7 +130,7 @@ def with_argument_hints(method: Callable[P, T]) -> Callable[P, T]:
     return checked
 
 
-def with_usage_hint(example: str) -> Callable[[Callable[P, T]], Callable[P, T]]:
+def with_usage_hint[**P, T](example: str) -> Callable[[Callable[P, T]], Callable[P, T]]:
     """Decorate `pivot` or `unpivot` to show an example if it is called as in pandas or Polars."""
 
     def decorate(method: Callable[P, T]) -> Callable[P, T]:
@@ -151,7 +146,7 @@ def with_usage_hint(example: str) -> Callable[[Callable[P, T]], Callable[P, T]]:
     return decorate
 
 
-def with_keyword_hint(example: str) -> Callable[[Callable[P, T]], Callable[P, T]]:
+def with_keyword_hint[**P, T](example: str) -> Callable[[Callable[P, T]], Callable[P, T]]:
     """Decorate a method that takes only named columns, to give a hint for a positional argument.
 
     The hint shows the user's own expression as a keyword if possible, and otherwise `example`.

@@ -1,7 +1,5 @@
 """Validation of the arguments of `Dataset` methods."""
 
-from __future__ import annotations
-
 import datetime as dt
 import math
 import operator
@@ -29,8 +27,8 @@ from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.errors import BadQuery
 from peerdisco.spec.table_changes import UPSERT
 
-Format = Literal["arrow", "pandas", "polars", "numpy", "rows"]
-Names = str | Sequence[str]
+type Format = Literal["arrow", "pandas", "polars", "numpy", "rows"]
+type Names = str | Sequence[str]
 """A column name, or a list of column names."""
 Result = str | Sql | float | bool | None
 """The definition of a new column: a SQL expression, or a constant other than a string."""

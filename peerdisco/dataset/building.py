@@ -1,7 +1,5 @@
 """Adds steps to the logical plan of a dataset, and checks that their order is allowed."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 from weakref import WeakSet

@@ -1,7 +1,5 @@
 """`call`, which defines a column by a Python function, and the planning of `with_columns`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import groupby

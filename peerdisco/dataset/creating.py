@@ -1,7 +1,5 @@
 """The functions that create a dataset: `read`, `read_sql` and `from_items`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Literal

@@ -5,8 +5,6 @@ Each transformation validates its arguments and adds steps to an immutable logic
 of the methods that run its query.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace

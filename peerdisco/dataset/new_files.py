@@ -3,8 +3,6 @@
 See `sources/deliveries.py` for how a table records its files.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
@@ -44,7 +42,7 @@ from peerdisco.spec.writing.write_target import WriteTarget
 from peerdisco_common.plural import plural
 from peerdisco_common.urls import has_scheme
 
-Inspect = Callable[[Sequence[Input]], Source]
+type Inspect = Callable[[Sequence[Input]], Source]
 """Finds the format and the columns of some files, as `read` does."""
 
 
@@ -206,7 +204,7 @@ def _inspect_good_files(load: Load, inspect: Inspect) -> tuple[Load, Source | No
         source = inspect(load.inputs)
         if not source.lacks_declared:  # Such a file would be an error if it arrived alone.
             return load, source
-    except (BadInput, BadQuery):
+    except BadInput, BadQuery:
         pass  # If no single file is at fault, the last line raises the error again.
     errors = {key: _find_error(file, inspect) for key, file in load.files.items()}
     load = load.without({key: error for key, error in errors.items() if error})

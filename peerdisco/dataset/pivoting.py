@@ -8,8 +8,6 @@ group's cells. A filter for each category would compare every input row with eve
 # This module works with the plan nodes inside datasets.
 # ruff: noqa: SLF001
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -27,8 +25,8 @@ from peerdisco.dataset.tables.schemas import HIDDEN, lowercase_names
 from peerdisco.dataset.terms import Terms
 from peerdisco.errors import BadQuery
 
-Aggregates = str | Sql | Mapping[str, str | Sql]
-Categories = Iterable[Any] | Mapping[str, Any]
+type Aggregates = str | Sql | Mapping[str, str | Sql]
+type Categories = Iterable[Any] | Mapping[str, Any]
 
 COLUMNS_MAX = 2000
 """The most columns that a pivot may create. Its cost grows with the square of their number."""

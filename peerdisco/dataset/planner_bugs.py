@@ -1,7 +1,5 @@
 """Tells users when a query has failed because of a bug in the planner, and not because of them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """The queries behind `Dataset.describe` and `Dataset.summary`, which read the data once."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass

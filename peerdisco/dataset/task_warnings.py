@@ -1,7 +1,5 @@
 """Issues warnings from code that can run either in a task or in the user's program."""
 
-from __future__ import annotations
-
 from peerdisco.client.warnings import warn
 from peerdisco.functions.task import Task
 

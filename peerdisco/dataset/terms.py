@@ -3,8 +3,6 @@
 A term that is exactly a column's name means that column, even if it looks like `2020` or `18-24`.
 """
 
-from __future__ import annotations
-
 import re
 from collections import ChainMap
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Runs real daemons as processes on loopback, for the demo, the benchmarks and the tests."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

@@ -1,7 +1,5 @@
 """The steps of the demo, its input text, and the report that it prints."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal
@@ -33,7 +31,7 @@ KILL_WAIT_S = 60.0
 FAILOVER_WAIT_S = 60.0
 JOB_TIMEOUT_S = 300.0
 
-Echo = Callable[[str], None]
+type Echo = Callable[[str], None]
 
 TEXT_BYTES_MIN = 20_000_000
 

@@ -6,8 +6,6 @@ or a package index, except for additional packages and for hosts with another Py
 (see `fetching.py`).
 """
 
-from __future__ import annotations
-
 import hashlib
 import io
 import re
@@ -33,7 +31,7 @@ ID_HASH_CHARACTERS = 6
 _LOCAL = re.compile(r"\.pyc$|\.dist-info/(direct_url\.json|INSTALLER|REQUESTED)$")
 _EXTRA = re.compile(r"""(?: and )?extra == ["']([\w.-]+)["']""")
 
-Files = Mapping[str, Path]
+type Files = Mapping[str, Path]
 """Maps names in an archive to local files. Modules are under `site/`, programs under `bin/`."""
 
 

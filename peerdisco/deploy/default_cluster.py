@@ -4,8 +4,6 @@ The default is set only if the user has chosen none. A file that the user wrote 
 since it may be shared or under version control.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import tempfile

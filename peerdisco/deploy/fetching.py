@@ -4,8 +4,6 @@ uv unpacks the wheels locally, so the host needs no installer. pip is unsuitable
 dependencies for the Python that runs pip, not for the host's Python.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -6,8 +6,6 @@ copies of the file, so the arguments must stay compatible. The result is the sam
 `peerdisco deploy`, which can therefore upgrade and remove the node.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

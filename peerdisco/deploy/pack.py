@@ -5,8 +5,6 @@ See `installer.py`.
 A node runs this module in a separate process, with a temporary folder as the argument.
 """
 
-from __future__ import annotations
-
 import json
 import platform
 import sys

@@ -4,8 +4,6 @@ Hosts are installed and joined in parallel, and a failed host does not stop the 
 nodes are restarted or removed one at a time, and there the first failure ends the rollout.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -4,8 +4,6 @@ The remote command only starts a Python. Everything else, including tokens, is s
 input. ssh runs in batch mode and without a terminal, so nothing can ask for a password.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """Performs the steps of a deployment on one host. `rollout.py` decides when each step runs."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -41,7 +39,7 @@ RUNS_AS = {
 }
 UNITS: dict[str, Callable[..., str]] = {"system": units.system_unit, "user": units.user_unit}
 
-Builds = Callable[[tuple[str, ...] | None, tuple[str, ...]], Build]
+type Builds = Callable[[tuple[str, ...] | None, tuple[str, ...]], Build]
 """Returns the `Build` for given extras and packages."""
 
 

@@ -3,8 +3,6 @@
 This module only returns text. The caller must create the unit's user and that user's join file.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

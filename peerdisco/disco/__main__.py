@@ -3,8 +3,6 @@
 `-m module` runs a module instead, for example `-m unittest test_words`.
 """
 
-from __future__ import annotations
-
 import runpy
 import sys
 from pathlib import Path

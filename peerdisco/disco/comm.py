@@ -1,7 +1,5 @@
 """Downloads URLs, and calls Disco's REST API, which every node serves."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from http.client import HTTPException, HTTPResponse

@@ -1,7 +1,5 @@
 """Disco's helpers for running under both Python 2 and 3, implemented for Python 3."""
 
-from __future__ import annotations
-
 import hashlib
 import http.client as httplib
 import http.server as http_server

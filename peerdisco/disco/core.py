@@ -3,8 +3,6 @@
 Pure: it does no I/O and reads no clock.
 """
 
-from __future__ import annotations
-
 import io
 import json
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -32,7 +30,7 @@ from peerdisco.disco.worker.task_io import chain_reader, entries
 from peerdisco.worker.streams import apply_streams
 from peerdisco_common.urls import RAW
 
-Jobs = Job | str | Iterable[Any]
+type Jobs = Job | str | Iterable[Any]
 
 PAUSE_MS = 100.0
 """Polling interval when waiting for several jobs."""

@@ -3,8 +3,6 @@
 In each tag entry that it returns, the URL that contains the blob's name comes first.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Disco's exceptions. Every error of peerdisco's client is a DiscoError, too."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NoReturn
 

@@ -1,7 +1,5 @@
 """Prints a job's events, including what its functions print, while a program waits for it."""
 
-from __future__ import annotations
-
 import json
 import sys
 from typing import Any

@@ -1,7 +1,5 @@
 """Files in Disco's format, and the archive of the files that are sent with a job."""
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import os

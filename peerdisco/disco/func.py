@@ -1,7 +1,5 @@
 """An alias of `worker.classic.func`."""
 
-from __future__ import annotations
-
 from peerdisco.disco.worker.classic.func import *  # noqa: F403 - as in Disco
 from peerdisco.disco.worker.classic.func import __all__ as __all__
 from peerdisco.disco.worker.classic.prototypes import (  # noqa: F401 - `*` must not hide Python's

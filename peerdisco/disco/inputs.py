@@ -1,7 +1,5 @@
 """Rewrites the inputs of a job whose meaning in Disco differs from that in peerdisco."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """`Job` with Disco's constructor, arguments and return values, and chains of jobs."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Iterable, Iterator, Mapping

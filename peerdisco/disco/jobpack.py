@@ -1,7 +1,5 @@
 """`JobPack`: the file in which a job was submitted to Disco's master."""
 
-from __future__ import annotations
-
 import json
 import struct
 from collections.abc import Iterable, Iterator

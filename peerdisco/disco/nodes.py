@@ -4,8 +4,6 @@ Disco injected `Task`, `put`, `re` and any referenced module into every function
 peerdisco adds these names to the builtins of the job's task processes instead.
 """
 
-from __future__ import annotations
-
 import builtins
 import functools
 import os

@@ -3,8 +3,6 @@
 Tasks store them with `put`, and programs save them in a tag.
 """
 
-from __future__ import annotations
-
 from io import BytesIO
 
 from peerdisco.client import DDFS, Job

@@ -1,7 +1,5 @@
 """Opens inputs by URL or by name, for `schemes`, `comm` and the workers' readers."""
 
-from __future__ import annotations
-
 from typing import IO
 
 from peerdisco.client.opening import open_url

@@ -1,7 +1,5 @@
 """`DiscoSettings`: settings from the environment."""
 
-from __future__ import annotations
-
 import os
 import re
 import socket

@@ -4,8 +4,6 @@ Every peerdisco job needs a stage, so such a job runs one task that lists the in
 them. Any client can then find the results from the job's name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from copy import copy
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`Task`: information about the running task, for the functions of a job."""
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

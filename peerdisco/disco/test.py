@@ -9,8 +9,6 @@ class Counting(TestCase):
         self.assertResults(self.job, [("aaa", 1), ("bbb", 1)])
 """
 
-from __future__ import annotations
-
 import unittest
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial

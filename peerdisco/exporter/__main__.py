@@ -1,7 +1,5 @@
 """`python -m peerdisco.exporter SOCKET MEMORY_BYTES`, started by the node for one export."""
 
-from __future__ import annotations
-
 import os
 import resource
 import socket

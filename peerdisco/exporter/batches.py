@@ -1,7 +1,5 @@
 """Copies a batch of a map's results, keeping only the class and the lines of each exception."""
 
-from __future__ import annotations
-
 import pickle
 from typing import Any, BinaryIO
 

@@ -4,8 +4,6 @@ Key-value pairs, the output lines of commands, and `Columns` become the same tab
 `Records.save` writes. Other records are scanned first, to find columns that can hold all of them.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial

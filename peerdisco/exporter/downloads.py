@@ -1,7 +1,5 @@
 """Streams a download to the node, using the writers of `Records.save` and no temporary file."""
 
-from __future__ import annotations
-
 import csv
 import io
 import sys

@@ -1,7 +1,5 @@
 """Connects the exporter to its node, and presents the export's sources as seekable files."""
 
-from __future__ import annotations
-
 import io
 import os
 import socket

@@ -1,7 +1,5 @@
 """Reads the Parquet parts of a tag as one table, with the columns that a dataset would have."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Iterator, Sequence

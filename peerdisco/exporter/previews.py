@@ -1,7 +1,5 @@
 """Creates the preview of an export, reading only as much data as the preview shows."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json
@@ -152,7 +150,7 @@ def _with_row_count(table: Preview, sources: Sources) -> Preview:
             return replace(table, row_count=count, is_count_partial=True)
         try:
             count += parquet.read_metadata(file).num_rows
-        except (OSError, ValueError):  # a later file is of another kind, or damaged
+        except OSError, ValueError:  # a later file is of another kind, or damaged
             return table
     return replace(table, row_count=count)
 

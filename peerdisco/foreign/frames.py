@@ -8,8 +8,6 @@ The payload is JSON, and LENGTH its size in bytes. Third-party workers parse res
 each is written in one piece, and its JSON is ASCII without white space.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any, NamedTuple

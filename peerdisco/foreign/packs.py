@@ -8,8 +8,6 @@ Pure: it does no I/O and reads no clock.
 Numbers are big endian. Error messages are Disco's, since its clients show them.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Mapping
 from io import BytesIO
@@ -184,14 +182,14 @@ def _json(data: bytes, what: str, kind: Any) -> Any:
         raise BadDiscoPack(f"invalid payload: {what}: {error}") from None
 
 
-_StagesAndInputs = tuple[tuple[StageSpec, ...], tuple[PackInput, ...]]
+type _StagesAndInputs = tuple[tuple[StageSpec, ...], tuple[PackInput, ...]]
 
 
 def _parse_version_1(job: _JobDict) -> _StagesAndInputs:
     """Return the stages and inputs of a version 1 pack: map, reduce and their shuffles."""
     try:
         reduces = int(job.get("nr_reduces"))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise BadDiscoPack("invalid payload: nr_reduces must be a number") from None
     maps, reduce = (job.get(key, default=False) for key in ("map?", "reduce?"))
     stages = []

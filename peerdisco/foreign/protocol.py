@@ -7,8 +7,6 @@ INPUT request has no new inputs to report, its response is withheld until `Worke
 complete.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 This is internal. A user's map function simply raises an exception. See `worker/bad_records.py`.
 """
 
-from __future__ import annotations
-
 from peerdisco.functions.task import Task
 
 

@@ -8,8 +8,6 @@ Workers use `line_keys` and `sortable_lines`, so that the records of a function 
 sorted as the lines that a reduce command reads.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
@@ -41,7 +39,7 @@ _FROM_SORTABLE = bytes.maketrans(_BYTE_ORDER, _KEY_ORDER)
 _mapped_file = ContextVar("mapped_file", default="")
 """The file that a map command reads. It is no argument, because subclasses override `output`."""
 
-Record = tuple[str, str | None]
+type Record = tuple[str, str | None]
 """A line; without a tab it has no value. Invalid UTF-8 is kept by `surrogateescape`."""
 
 

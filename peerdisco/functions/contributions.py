@@ -3,8 +3,6 @@
 This is internal. `spec/shuffle/contributions.py` explains contributions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterator
 
 from peerdisco.functions.task import KEY, KEYS_MAX, SIDE_BYTES_MAX, Task

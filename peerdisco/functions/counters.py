@@ -3,8 +3,6 @@
 See `spec/reports/counters.py`.
 """
 
-from __future__ import annotations
-
 from operator import index
 
 from peerdisco.spec.reports.counters import NAME_CHARACTERS_MAX, NAMES_MAX, Counters, has_room
@@ -34,7 +32,7 @@ def increment_counter(name: str, n: int = 1) -> None:
         counts = RUNNING.counts
     try:
         counts[name] += n  # CPython switches no threads within this statement
-    except (KeyError, TypeError):
+    except KeyError, TypeError:
         pass
     else:
         return

@@ -3,8 +3,6 @@
 This is internal. `spec/inputs/findings.py` explains findings.
 """
 
-from __future__ import annotations
-
 from peerdisco.functions.task import Task
 from peerdisco.spec.inputs.findings import data_under
 

@@ -4,8 +4,6 @@ A file that is divided among tasks has many first lines. Such a reader would dro
 that lacks the header, and any other reader would count a repeated header as a row.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from pathlib import Path

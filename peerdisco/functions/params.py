@@ -1,7 +1,5 @@
 """`Params`, the namespace that holds the parameters of a job's functions."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 

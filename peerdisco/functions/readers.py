@@ -4,8 +4,6 @@ A reader is a function that gets a binary file, its size, its name and the job's
 yields entries. `functools.partial` sets the options of these readers.
 """
 
-from __future__ import annotations
-
 import io
 import json
 from collections.abc import Generator, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Maps, reduces, combiners and partition functions that many jobs need."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 

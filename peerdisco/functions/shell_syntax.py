@@ -6,8 +6,6 @@ The shell still runs and validates the line. Command substitutions and quoted te
 words here, so the commands within them are not found.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import suppress

@@ -6,8 +6,6 @@ and returns the next one; the last has `add(key, value)` and `close()`. Several 
 are a chain.
 """
 
-from __future__ import annotations
-
 import io
 import re
 from codecs import getincrementaldecoder

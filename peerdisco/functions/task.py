@@ -3,8 +3,6 @@
 A side result is a value that a task stores under a key, apart from its output.
 """
 
-from __future__ import annotations
-
 import re
 from hashlib import blake2b
 from typing import Any

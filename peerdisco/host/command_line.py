@@ -1,7 +1,5 @@
 """Hides secrets in this process's command line, which `ps` shows to every user of the machine."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -6,8 +6,6 @@ for that option of jobs. Environment variables and the command line override bot
 `peerdisco config` shows each value and its origin.
 """
 
-from __future__ import annotations
-
 import os
 import tomllib
 from collections.abc import Iterator, Mapping
@@ -69,7 +67,7 @@ def _read(file: str) -> Mapping[str, object]:
     try:
         with open(file, encoding="utf-8-sig") as stream:
             return tomllib.loads(stream.read())
-    except (FileNotFoundError, NotADirectoryError, PermissionError):
+    except FileNotFoundError, NotADirectoryError, PermissionError:
         if VARIABLE in os.environ:
             raise
         return {}

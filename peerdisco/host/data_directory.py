@@ -1,7 +1,5 @@
 """Chooses the directory in which a node keeps its data."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Finds free ports on this machine, for daemons that run side by side."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import socket

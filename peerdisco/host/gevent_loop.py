@@ -4,8 +4,6 @@ gevent's threads are greenlets in one real thread. Recent versions of asyncio re
 in two places, where the node would hang.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -13,9 +11,7 @@ import sys
 import threading
 from collections.abc import Callable
 from contextvars import Context
-from typing import Any, TypeVarTuple
-
-Ts = TypeVarTuple("Ts")
+from typing import Any
 
 UNKNOWN_EXIT_CODE = 255
 """The code that asyncio reports for a child process that something else has already waited for."""
@@ -36,7 +32,7 @@ class GeventLoop(asyncio.SelectorEventLoop):
         # Without pidfds, asyncio's own watcher blocks in `os.waitid`, which gevent does not patch.
         self._watcher = _ChildWatcher(self)
 
-    def call_soon(
+    def call_soon[*Ts](
         self, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
     ) -> asyncio.Handle:
         # asyncio takes an executor's greenlet for the loop's thread, and would not wake the loop.

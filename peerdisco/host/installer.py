@@ -3,8 +3,6 @@
 `spec/reports/library_notes.py` writes those messages.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -6,8 +6,6 @@ Until then, the directory contains nothing of value, and is emptied whenever a n
 Next: `peerdisco/node/startup/embedded.py`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex

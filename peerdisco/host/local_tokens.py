@@ -5,8 +5,6 @@ its token is in a file that only its user can read, named after the node's addre
 creates a new token, so that an old token is useless to a program that later listens there.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket
@@ -41,7 +39,7 @@ def read_local_token(listener: Address) -> str:
     """Return this user's token for the node at an IP address and port, or "" if there is none."""
     try:
         return _token_path(listener).read_text("utf-8")
-    except (OSError, RuntimeError, ValueError):
+    except OSError, RuntimeError, ValueError:
         return ""
 
 

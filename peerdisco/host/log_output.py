@@ -3,8 +3,6 @@
 The descriptor stays in blocking mode, because other processes share that mode.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import select
@@ -23,7 +21,7 @@ def is_writable(stream: TextIO) -> bool:
     """Return True if a short message can be written to a stream. This waits up to STALL_S."""
     try:
         return bool(select.select([], [stream], [], STALL_S)[1])
-    except (OSError, ValueError):  # The stream has no descriptor.
+    except OSError, ValueError:  # The stream has no descriptor.
         return True
 
 
@@ -99,6 +97,6 @@ class QueuedHandler(logging.Handler):
                 data = data[os.write(self._stream.fileno(), data) :]
             except BlockingIOError:  # The node's parent has chosen non-blocking mode.
                 is_writable(self._stream)
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 return False
         return True

@@ -1,7 +1,5 @@
 """Writes the daemon's log to standard error as text or JSON, and keeps recent lines in memory."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

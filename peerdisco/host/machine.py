@@ -1,7 +1,5 @@
 """Assembles the real `Machine` from this host's disk, processes, clock and randomness."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

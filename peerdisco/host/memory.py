@@ -6,8 +6,6 @@ GiB served over TLS, and a quarter of the CPU time. The daemon therefore keeps f
 next part, and returns it to the kernel only periodically.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import gc
@@ -84,6 +82,6 @@ def keep_freed_memory() -> bool:
     """Make the C library keep freed memory for reuse. Return False if that is not supported."""
     try:
         mallopt = ctypes.CDLL(None).mallopt
-    except (AttributeError, OSError, TypeError):  # only glibc has this function
+    except AttributeError, OSError, TypeError:  # only glibc has this function
         return False
     return bool(mallopt(_M_TRIM_THRESHOLD, TRIM_BYTES) and mallopt(_M_MMAP_THRESHOLD, MMAP_BYTES))

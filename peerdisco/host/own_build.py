@@ -3,8 +3,6 @@
 A version number identifies only a release.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import os

@@ -6,8 +6,6 @@ cannot guess a directory that was set with `--data`, so a running node also keep
 in the user's home directory.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket
@@ -58,7 +56,7 @@ def read_saved(port: int) -> Iterator[str]:
     for path in dict.fromkeys((*paths, SYSTEM_DIRECTORY / CLIENT_PATH)):
         try:
             text = path.read_text("utf-8")
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
         yield text
 

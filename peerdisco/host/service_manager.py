@@ -1,7 +1,5 @@
 """Reports the node's state to systemd with the sd_notify(3) protocol, as `Type=notify` needs."""
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

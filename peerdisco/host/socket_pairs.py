@@ -1,7 +1,5 @@
 """Creates the sockets through which the daemon talks to its child processes."""
 
-from __future__ import annotations
-
 import os
 import socket
 

@@ -4,8 +4,6 @@ Some service managers and launchers close the standard streams. The next file or
 opened would then become descriptor 1 or 2, and receive whatever a C library prints.
 """
 
-from __future__ import annotations
-
 import errno
 import io
 import os

@@ -1,7 +1,5 @@
 """Implements mutual TLS 1.3, in which each peer proves that it holds the key behind its node ID."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Mapping, Sequence
 from pathlib import Path

@@ -3,8 +3,6 @@
 This is separate from `tls.py`, whose imports would slow down the start of a mover process.
 """
 
-from __future__ import annotations
-
 import os
 import ssl
 import tempfile

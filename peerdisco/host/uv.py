@@ -5,8 +5,6 @@ translates it. Proxies and certificates are always translated. Indexes are trans
 no index configured itself.
 """
 
-from __future__ import annotations
-
 import configparser
 import os
 import re
@@ -51,7 +49,7 @@ def find_uv() -> str | None:
         from uv import find_uv_bin
 
         return find_uv_bin()
-    except (ImportError, FileNotFoundError):
+    except ImportError, FileNotFoundError:
         return shutil.which("uv")
 
 
@@ -195,7 +193,7 @@ def _read_pip_settings() -> dict[str, str]:
     for file in pip_files():
         try:
             parser.read(file, encoding="utf-8")
-        except (configparser.Error, ValueError):  # not logged, because it may quote a password
+        except configparser.Error, ValueError:  # not logged, because it may quote a password
             continue
     items = [
         item for name in ("global", "install") if name in parser for item in parser.items(name)

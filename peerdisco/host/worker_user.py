@@ -1,7 +1,5 @@
 """Looks up the `--worker-user`, and checks that the node can run non-Python workers as it."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import subprocess
@@ -24,7 +22,7 @@ def worker_user(name: str, root: Path) -> WorkerUser:
     """
     try:
         account = pwd.getpwuid(int(name)) if name.isdecimal() else pwd.getpwnam(name)
-    except (KeyError, OverflowError):
+    except KeyError, OverflowError:
         raise ConfigurationError(f"--worker-user: there is no user {name!r} here") from None
     if account.pw_uid in (0, os.geteuid()):
         raise ConfigurationError(

@@ -4,8 +4,6 @@ A dependency scan (`peerdisco/program/survey.py`) detects changes much faster th
 It also computes the versions of global variables, which `peerdisco/worker/items/variables.py` uses.
 """
 
-from __future__ import annotations
-
 import time
 import weakref
 from collections.abc import Sequence

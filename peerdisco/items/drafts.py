@@ -9,8 +9,6 @@ holders share a member. The draft then sets `has_duplicates`, and the call is pi
 `revised` draft that knows its holders in advance. `packing.py` runs the pickler.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -23,10 +21,10 @@ from peerdisco.program.survey import has_identity
 BUFFER_BYTES_MIN = 4 << 10
 """Arrays smaller than this are stored inside the pickle, not as out-of-band buffers."""
 
-Members = dict[int, tuple[tuple[Reference, ...], int, object]]
+type Members = dict[int, tuple[tuple[Reference, ...], int, object]]
 """Maps an object's id to its path through nested parcels, its pickle memo index, and itself."""
 
-Aliases = dict[int, Sequence[object]]
+type Aliases = dict[int, Sequence[object]]
 """Maps an object's id to the identity by which workers recognize it (the tail of an `Alias`)."""
 
 

@@ -5,8 +5,6 @@ value. A call can therefore refer to the existing parcel immediately, instead of
 graph again.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from functools import cached_property
 from types import SimpleNamespace

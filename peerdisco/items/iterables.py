@@ -1,7 +1,5 @@
 """Detection of iterables that run user code, which could mutate objects already pickled."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections import deque

@@ -1,7 +1,5 @@
 """Classification of types for pickling, and cheap estimates of object sizes."""
 
-from __future__ import annotations
-
 import array
 import math
 import pickle

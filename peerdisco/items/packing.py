@@ -5,8 +5,6 @@ is pickled immediately, because the reference must contain the parcel's hash. Pa
 in the same way as their values. `drafts.py` records the result of each pickler run.
 """
 
-from __future__ import annotations
-
 import time
 import weakref
 from collections.abc import Callable, Iterator, Sequence

@@ -11,8 +11,6 @@ A parcel's key is the hash of these bytes. A small parcel is stored in the block
 large parcel is stored as a blob. `packing.py` decides which objects become parcels.
 """
 
-from __future__ import annotations
-
 import enum
 import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -43,13 +41,13 @@ Part = bytes | memoryview
 Reference = tuple[bytes, int, int]
 """A persistent ID for a parcel: its hash, its `Role`, and a number to tell equal objects apart."""
 
-Member = tuple[tuple[Reference, ...], int]
+type Member = tuple[tuple[Reference, ...], int]
 """A persistent ID for an object inside a parcel: the path of references, and its memo index."""
 
 ROOT = -1
 """The special memo index that refers to a parcel's top-level value."""
 
-Alias = list[Any]
+type Alias = list[Any]
 """A persistent ID that tells a worker process to reuse an object that it has already loaded.
 
 It has three forms:

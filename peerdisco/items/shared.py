@@ -1,23 +1,19 @@
 """Support for `peerdisco.shared`: values that are pickled once and loaded once per process."""
 
-from __future__ import annotations
-
 import io
 import operator
 import pickle
 import sys
 from collections.abc import Callable
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 from peerdisco.items.parcels import Parcel, Part, Trailer, trailer_of
 from peerdisco.items.shared_changes import copy_frame
 from peerdisco.program.pickling import Contents, new_pickler
 from peerdisco.program.survey import DEFINITIONS, has_data
 
-T = TypeVar("T")
 
-
-def shared(value: T) -> T:
+def shared[T](value: T) -> T:
     """Take a snapshot of a large, read-only value that many calls use.
 
     Pass the returned handle as an argument, or store it in a global variable. On the workers, the

@@ -5,8 +5,6 @@ to the public attributes that the program's own objects had when they were loade
 object is not examined, because it may fill caches while it is only read.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterator, Sequence

@@ -6,8 +6,6 @@ One run of the pickler is usually enough. More runs are needed if the function a
 in certain ways, which `Sharer.pickled` lists. `packing.py` runs the pickler.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any

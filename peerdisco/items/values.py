@@ -3,8 +3,6 @@
 These decisions affect only how many bytes are sent, never the result of a call.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

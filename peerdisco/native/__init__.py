@@ -8,8 +8,6 @@ Attributes:
     missing: The reason why the compiled module is unavailable, or "" if it is available.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Sequence
 from importlib import import_module
@@ -25,7 +23,7 @@ REASON = "missing.txt"
 
 
 Columns = tuple[list[Any], ...]
-Copy = Callable[[Any, dict[int, Any]], Any]
+type Copy = Callable[[Any, dict[int, Any]], Any]
 
 
 class Loops(Protocol):

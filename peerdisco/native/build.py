@@ -7,8 +7,6 @@ Without a compiler or Python's headers the installation still succeeds: a file s
 the loops run in Python.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -4,13 +4,11 @@ To pickle a function *by value* is to send its code instead of its name. A map o
 this many times, so `ByValue` keeps the state that all of those pickles share.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from types import FunctionType, ModuleType
-from typing import Any, TypeVar
+from typing import Any
 
 from peerdisco.program.extras import dump_with_extras
 from peerdisco.program.files import Package, needed_packages
@@ -20,8 +18,6 @@ from peerdisco.program.modules import as_libraries, find_own_modules, own_module
 from peerdisco.program.pickling import Contents, Namespaces, home_of
 from peerdisco.program.survey import code_digest
 from peerdisco_common.bounded import BoundedDict
-
-T = TypeVar("T")
 
 FUNCTIONS_MAX = 10_000
 """The maximum number of function names that are tracked to detect redefinitions."""
@@ -110,7 +106,7 @@ class ByValue:
             finally:
                 self.is_active = False
 
-    def dump(
+    def dump[T](
         self, named: Mapping[str, Any], contents: Contents, dump: Callable[[object], T]
     ) -> tuple[T, tuple[Package, ...]]:
         """Pickle the objects in `named`, using the function `dump`.

@@ -4,8 +4,6 @@ This is the only module that depends on bytecode instructions, so check it when 
 is released. For example, one instruction may load or store two variables.
 """
 
-from __future__ import annotations
-
 import dis
 from collections.abc import Iterator
 from contextlib import suppress

@@ -13,8 +13,6 @@ If two ids have the same prefix and either has a claim, the reader uses its own 
 an ordinary id, and a record keeps the methods with which it was written.
 """
 
-from __future__ import annotations
-
 import hashlib
 import io
 import pickle

@@ -4,8 +4,6 @@ If one of these names disappeared, classes would silently lose their identity be
 therefore rejects a cloudpickle that lacks any. Importing this module does not import cloudpickle.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, MutableMapping
 from dataclasses import dataclass
 from functools import cache

@@ -1,7 +1,5 @@
 """Sends the program's `decimal` context to its tasks, so that they round as the program does."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Makes `import disco` load `peerdisco.disco` in this process, without installing anything."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from importlib import import_module

@@ -6,8 +6,6 @@ may therefore use only the standard library. It avoids `importlib.metadata`, whi
 import than a small job takes to run.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import re
@@ -140,7 +138,7 @@ def stamp_of(folder: str) -> int:
     """
     try:
         return os.stat(folder or os.curdir).st_ctime_ns
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0
 
 

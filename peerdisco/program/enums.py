@@ -5,8 +5,6 @@ without calling their constructor. Pickles of records only restore the missing m
 programs also restore the rest (see `pickling.py`).
 """
 
-from __future__ import annotations
-
 import io
 import re
 from enum import Enum, EnumType

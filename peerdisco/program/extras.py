@@ -10,8 +10,6 @@ The extras are:
 - functions that the program has registered with a library's `singledispatch` function.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -22,7 +20,7 @@ from graphlib import TopologicalSorter
 from itertools import pairwise, product
 from operator import call
 from types import GenericAlias, ModuleType
-from typing import Any, TypeVar
+from typing import Any
 
 from peerdisco.program import cloudpickle_internals as internals
 from peerdisco.program.bytecode import code_names, code_texts
@@ -36,8 +34,6 @@ from peerdisco.program.pickling import (
     is_picklable,
     pickle_named,
 )
-
-T = TypeVar("T")
 
 STAGES = "stages"
 """The key, in a job's pickled dictionary, of the mapping from stage names to their functions."""
@@ -71,7 +67,7 @@ def pickle_with_extras(
         raise  # Each can be pickled alone, but not all together. This is rare.
 
 
-def dump_with_extras(
+def dump_with_extras[T](
     functions: Mapping[str, Any],
     contents: Contents,
     warn: Callable[[str], None],

@@ -3,8 +3,6 @@
 Both are compressed, and a node decompresses them only when it needs them.
 """
 
-from __future__ import annotations
-
 import linecache
 import os
 import re

@@ -25,8 +25,6 @@ Equal hashes must imply equal behaviour. The reverse is desirable but not requir
 `client/jobs/recipes.py` decides what is hashed for each stage of a job.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import io
 import os

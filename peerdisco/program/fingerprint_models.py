@@ -5,8 +5,6 @@ each process. Only these strings are replaced, so a schema of an unknown form ca
 but never a wrong hit.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 SCHEMA = "__pydantic_core_schema__"

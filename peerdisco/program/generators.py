@@ -5,8 +5,6 @@ such a generator as a call of `load_watched`, which records its state. The state
 when the task seeds the generator, or else when the task ends.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

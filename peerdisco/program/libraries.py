@@ -5,8 +5,6 @@ that tasks import when they run, and `libraries_of` looks up their distributions
 Each node compares this list with its own libraries, in `node/coordination/agent/preparation.py`.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -23,7 +21,7 @@ from peerdisco.program.distributions import (
 from peerdisco.program.modules import OURS, inner_imports, installed_among, own_names
 from peerdisco.program.pickling import Contents
 
-Imports = dict[str, Need]
+type Imports = dict[str, Need]
 """Maps a module's dotted name to its `Need`, which says when the job requires the module."""
 
 ALWAYS_THERE = frozenset({*sys.stdlib_module_names, *OURS, "__main__", "cloudpickle", "disco"})

@@ -6,8 +6,6 @@ If loading it fails, a placeholder takes its place, and raises the error only wh
 `pickling.py` calls these functions.
 """
 
-from __future__ import annotations
-
 import io
 import pickle
 import sys
@@ -18,7 +16,7 @@ from typing import Any
 
 from peerdisco.program.type_pickling import by_value
 
-MakePickler = Callable[[Any, Callable[[Any], object]], Any]
+type MakePickler = Callable[[Any, Callable[[Any], object]], Any]
 """A function that creates a pickler, given a file and a `persistent_id` function."""
 
 _DEFINITIONS = (type, FunctionType, BuiltinFunctionType, ModuleType)

@@ -3,8 +3,6 @@
 On a node, writes to the copy would never reach the file, so they should fail instead of being lost.
 """
 
-from __future__ import annotations
-
 import operator
 import sys
 from typing import Any

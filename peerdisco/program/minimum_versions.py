@@ -1,7 +1,5 @@
 """Finds libraries that are too old for peerdisco, locally or in a job's environment."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from importlib import metadata

@@ -4,8 +4,6 @@ Installed libraries must also be installed on the nodes. All other modules are t
 are sent with the job's functions.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import sys

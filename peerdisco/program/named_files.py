@@ -1,7 +1,5 @@
 """Hashes the files that `Path` objects refer to, to detect outdated memoized results."""
 
-from __future__ import annotations
-
 import stat
 from collections.abc import Iterable
 from contextlib import suppress

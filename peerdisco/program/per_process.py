@@ -5,8 +5,6 @@ kept for the stage's next tasks. See `worker/persistent.py` for the worker's sid
 `node/runner/persistent.py` for the node's side.
 """
 
-from __future__ import annotations
-
 import _thread
 import copyreg
 import hashlib
@@ -15,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from types import FunctionType, MethodType
-from typing import Any, ClassVar, NoReturn, ParamSpec
+from typing import Any, ClassVar, NoReturn
 
 from peerdisco.program.bytecode import passes_self_on
 from peerdisco.program.class_ids import id_of
@@ -24,9 +22,8 @@ from peerdisco.spec.reports.timing import Phase
 from peerdisco.spec.running_task import RUNNING
 from peerdisco_common.bounded import BoundedDict
 
-P = ParamSpec("P")
-Function = Callable[..., Any]
-_State = tuple[Function, tuple[Any, ...], Mapping[str, Any], bytes | None]
+type Function = Callable[..., Any]
+type _State = tuple[Function, tuple[Any, ...], Mapping[str, Any], bytes | None]
 
 OBJECTS_MAX = 64
 """The maximum number of `per_process` objects in a process. The least recently used is dropped."""
@@ -39,7 +36,9 @@ and globals that building the object uses.
 """
 
 
-def per_process(kind: Callable[P, Any], /, *arguments: P.args, **keywords: P.kwargs) -> Function:
+def per_process[**P](
+    kind: Callable[P, Any], /, *arguments: P.args, **keywords: P.kwargs
+) -> Function:
     """Return a function whose expensive setup runs only once in each worker process.
 
     Use this to load a model or open a connection once instead of for every item. The process is

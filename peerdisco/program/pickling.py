@@ -12,8 +12,6 @@ Most corrections edit the reduce tuple that cloudpickle returns for an object pi
 cloudpickle unpickles the `unused` dictionary but ignores it, so it can carry extra data and calls.
 """
 
-from __future__ import annotations
-
 import _thread
 import io
 import operator
@@ -80,7 +78,7 @@ LOCKS: dict[type, Callable[[], object]] = {
     type(make()): make for make in (_thread.allocate_lock, _thread.RLock)
 }
 """The constructor of each type of lock. A lock is per process, so it is unpickled as a new one."""
-_Reduce = Callable[[CodeType], tuple[Any, tuple[Any, ...]]]
+type _Reduce = Callable[[CodeType], tuple[Any, tuple[Any, ...]]]
 
 
 class Unpicklable(TypeError):

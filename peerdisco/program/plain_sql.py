@@ -9,8 +9,6 @@ A small query may use the extra slot of a full node if it runs only built-in cod
 not be shared, so that second list is longer.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 from inspect import getattr_static

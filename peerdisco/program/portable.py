@@ -1,7 +1,5 @@
 """Decides whether a value's pickle can be loaded by every supported version of Python."""
 
-from __future__ import annotations
-
 from types import CodeType, ModuleType, SimpleNamespace
 
 from peerdisco.program.modules import OURS, own_modules_by_value

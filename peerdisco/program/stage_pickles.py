@@ -5,8 +5,6 @@ its own pickle, a stage that only reads or decodes rows starts without them. Any
 from the job's whole pickle, so a pickle that saves no import, or is large, is left out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from types import SimpleNamespace

@@ -5,8 +5,6 @@ occurs in the function, even as an unrelated attribute such as `params.sizes`. U
 these submodules, which fails if another release has moved or removed one.
 """
 
-from __future__ import annotations
-
 import pickle
 from importlib import import_module
 from types import ModuleType

@@ -15,8 +15,6 @@ Variables are grouped by a *label*: the name of their module, or the id of their
 Scanning `keep` results in `{"__main__": {"len": ABSENT, "LIMIT": <hash of 10>}}`.
 """
 
-from __future__ import annotations
-
 import marshal
 import sys
 from collections import Counter
@@ -66,7 +64,7 @@ NO_LABEL = ""
 
 DEFINITIONS = (type, FunctionType, ModuleType, CachedFunction, TypeVar, PerProcess)
 
-Versions = dict[str, dict[str, bytes]]
+type Versions = dict[str, dict[str, bytes]]
 """The versions of variables, by the label of a module or the id of a class, and then by name."""
 
 _ATOMS = frozenset({int, float, bool, complex, type(None), str, bytes})

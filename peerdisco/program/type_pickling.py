@@ -18,6 +18,7 @@ import gc
 import re
 import sys
 import types
+from annotationlib import ForwardRef
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cache, lru_cache, partial
@@ -29,7 +30,6 @@ from typing import Any, NewType, ParamSpec, TypeAliasType, TypeVar, TypeVarTuple
 
 import cloudpickle
 import msgspec
-from annotationlib import ForwardRef
 
 from peerdisco.program import cloudpickle_internals as internals
 from peerdisco.program.bytecode import global_uses

@@ -13,8 +13,6 @@ marshalled in batches instead.
 objects.
 """
 
-from __future__ import annotations
-
 import marshal
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Iterable, Iterator, Sequence
@@ -41,7 +39,7 @@ _PLAIN = ATOMS | {tuple, list, dict}
 _IMMUTABLE = frozenset({tuple, frozenset, slice, CodeType})
 """Types whose identity is not hashed, since the compiler decides whether equal ones are shared."""
 
-Parts = Iterable[Any]
+type Parts = Iterable[Any]
 
 
 class _Frame(NamedTuple):

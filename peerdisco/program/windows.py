@@ -5,8 +5,6 @@ either lacks that implementation or, worse, applies it to its own paths. Pickles
 other systems never refer to this module.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from functools import cache
@@ -19,7 +17,7 @@ from peerdisco_common.local_paths import is_windows
 PATH_MODULE = "ntpath"
 POSIX_PATH_CLASSES = frozenset({("pathlib", "PosixPath"), ("pathlib._local", "PosixPath")})
 
-Reduced = tuple[Callable[..., Any], tuple[Any, ...]]
+type Reduced = tuple[Callable[..., Any], tuple[Any, ...]]
 
 
 class ClientPath(PureWindowsPath):

@@ -4,8 +4,6 @@ The authority's key is derived from the cluster secret, so each node issues its 
 Certificates never expire, so a wrong clock disconnects no node; changing the secret revokes them.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import hashlib
 import ipaddress

@@ -4,8 +4,6 @@ A name that is accepted here cannot be mistaken for an option or a command by ss
 ProxyCommand.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Sequence

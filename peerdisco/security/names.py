@@ -1,7 +1,5 @@
 """Derives the names of nodes and clusters, without `cryptography`, which clients may lack."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 

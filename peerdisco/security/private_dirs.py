@@ -3,8 +3,6 @@
 The folder's mode keeps other users out, so the files in it can keep any mode.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

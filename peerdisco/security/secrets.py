@@ -4,8 +4,6 @@ Each cluster has one secret of 32 random bytes. HKDF-SHA256 (RFC 5869) derives a
 key for each purpose, so that no key is used for two things and none reveals another.
 """
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass
 from functools import cached_property

@@ -4,8 +4,6 @@
 however many connections there are; with 20,000 of them, /proc/net/tcp takes 100 milliseconds.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

@@ -8,8 +8,6 @@ The fingerprint lets the holder check the cluster before sending anything.
 A strict grant begins its nonce with a mark.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

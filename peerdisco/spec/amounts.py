@@ -3,8 +3,6 @@
 See `Check` in `option_checks.py` for the signature of these functions.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """The limits on the tables that a query's task reads and passes on. This module is pure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 BATCH_BYTES_MAX = 32 << 20

@@ -6,8 +6,6 @@ spools and segments leave a *margin* of the disk free. Other programs do not, so
 (`host/storage/reserve.py`).
 """
 
-from __future__ import annotations
-
 import errno
 import os
 

@@ -18,8 +18,6 @@ The specs and caches of earlier releases contain checksums, validators and versi
 formats must not change. `runner/stamps.py` uses the versions.
 """
 
-from __future__ import annotations
-
 import hashlib
 import io
 import os
@@ -68,7 +66,7 @@ CHANGED = (
     "again, with split_size=0 if the file differs from machine to machine"
 )
 
-Headers = Callable[[str], str | None]
+type Headers = Callable[[str], str | None]
 """Looks up a header of a response."""
 
 

@@ -1,7 +1,5 @@
 """The names of jobs, which clients and nodes make in the same way."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from peerdisco_common.rest.disco_urls import stamp

@@ -7,8 +7,6 @@ names a file. The limits are far above real use. A job that would hang or exhaus
 gets an error message instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 STAGES_MAX = 10_000

@@ -1,7 +1,5 @@
 """Validation of the options in `job_options.py`. Numeric options are in `amounts.py`."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Iterable, Mapping
@@ -36,7 +34,7 @@ SCRIPT = "script"
 INPUT_NAME_CHARACTERS_MAX = 100
 _PACKAGE_FILES = (".txt", ".in", ".toml", ".lock")
 
-Check = Callable[[str, Any], Any]
+type Check = Callable[[str, Any], Any]
 """Takes an option's name and a value other than None. Returns the value in its canonical form, or
 None if it means that the option is not set. Raises BadOption."""
 

@@ -3,22 +3,18 @@
 Workers set it (`worker/context.py`). A job's functions see it as `Task` (`functions/task.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from peerdisco.spec.batch_limits import BatchLimits
 from peerdisco.spec.calls.call_limits import CallGrant, CallLimits, CallRequest
 from peerdisco.spec.inputs.findings import Findings
 from peerdisco.spec.reports.statements import OperatorReport
 from peerdisco.spec.shuffle.contributions import Contributed
-
-T = TypeVar("T")
 
 CALL_COUNTS: ContextVar[dict[str, int] | None] = ContextVar("call_counts", default=None)
 """The counters of one concurrent call. The task adds them to its own counters."""
@@ -80,7 +76,7 @@ class CallHost(Protocol):
     async def exchange(self, request: CallRequest) -> CallGrant | None:
         """Send a request to the job's coordinator, and return its grant, or None on failure."""
 
-    async def in_thread(self, work: Callable[[], T]) -> T: ...
+    async def in_thread[T](self, work: Callable[[], T]) -> T: ...
 
     async def enter(self, made: Any) -> None:
         """Enter a `per_process` object once, if it is an asynchronous context manager."""
@@ -146,9 +142,9 @@ class TaskFacts:
     operators: list[OperatorReport] = field(default_factory=list)
 
 
-Ask = Callable[[str], Mapping[str, bytes]]
+type Ask = Callable[[str], Mapping[str, bytes]]
 """Returns the side results that a request names, and perhaps others."""
-Pipe = Callable[[str, Iterator[bytes], Sequence[int], Mapping[str, str]], Iterator[bytes]]
+type Pipe = Callable[[str, Iterator[bytes], Sequence[int], Mapping[str, str]], Iterator[bytes]]
 
 
 def _no_programs(line: str, *_: object) -> Iterator[bytes]:

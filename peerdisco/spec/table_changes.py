@@ -18,8 +18,6 @@ write has replaced A, and the rewrite is refused, since it would bring back the 
 See also `coordination/leader/output_tag.py` for tags, and `stores/ledger.py` for folders.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from hashlib import blake2b

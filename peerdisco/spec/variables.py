@@ -4,8 +4,6 @@ A job stores the values of `env`, but only the names of its secrets. `access/sec
 the secrets, and `runner/job_variables.py` passes them to tasks.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Mapping

@@ -6,8 +6,6 @@ a listing waits for the copies of other processes, which may have died. An unfin
 mistaken for a file.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from http import HTTPStatus
 from typing import Any

@@ -3,8 +3,6 @@
 No simulated store copies in the background.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 COPY_S_MAX = 900.0

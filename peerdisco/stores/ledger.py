@@ -10,8 +10,6 @@ same file, so commits need no lock. The parts of a plain `output` count if `_SUC
 `worker/output/changing.py` writes the records.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import NamedTuple
 

@@ -6,8 +6,6 @@ store's real operations. Credentials therefore need rights only below their pref
 the store's own. `s3.py` and `azure.py` extend it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any

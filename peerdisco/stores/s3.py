@@ -5,8 +5,6 @@ listing shows these parts, and listing uploads requires a right on the whole buc
 progress is therefore recorded in a small object, its *note*. Removing a note aborts its upload.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -38,7 +36,7 @@ class S3Store(ObjectStore):
     def put(self, source: str) -> None:
         try:
             super().put(source)
-        except (KeyboardInterrupt, SystemExit):  # s3fs aborts its upload only after errors
+        except KeyboardInterrupt, SystemExit:  # s3fs aborts its upload only after errors
             key = self._object("")["Key"]
             self._abort_listed(key, exact=True)
             raise

@@ -1,7 +1,5 @@
 """Reads and writes the files below a URL, on an fsspec file system that has folders."""
 
-from __future__ import annotations
-
 import io
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -3,8 +3,6 @@
 Most functions raise ImportError without fsspec or the URL's library, and pass on its errors.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any

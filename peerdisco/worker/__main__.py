@@ -7,8 +7,6 @@ NICENESS applies to all descendants of the parent, and the other numbers are des
 working directory is the node's data directory.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -7,8 +7,6 @@ Readers report to `BadRecords` through the `RowWatcher` interface. The job's tot
 `coordination/state/transitions/job.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, takewhile
 from typing import Any
@@ -47,7 +45,7 @@ NOT_HELD = (
     "a task can take back. Check the record before the first yield."
 )
 
-Take = Callable[[Iterator[Any], int], Sequence[Any]]
+type Take = Callable[[Iterator[Any], int], Sequence[Any]]
 
 
 class BadRecords:

@@ -4,8 +4,6 @@ The worker's warning filters still apply, and a call that records or logs its wa
 `peerdisco/spec/calls/call_warnings.py` defines the format of the reports.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import warnings

@@ -4,8 +4,6 @@ It calls none of the job's functions. Files are opened here since one that hangs
 node, and fsspec is loaded only in workers. See also `runner/restore_or_run.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from contextlib import suppress
 

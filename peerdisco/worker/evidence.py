@@ -5,13 +5,11 @@ broken device, so the function must prove that it still works. Here, the proof i
 Parallel steps may repeat calls, and use `dataset/execution/repeats.py` instead.
 """
 
-from __future__ import annotations
-
 import enum
 import sys
 import traceback
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from peerdisco.errors import BadQuery
 from peerdisco.program import cloudpickle_internals
@@ -27,8 +25,6 @@ from peerdisco.worker.failure import (
     last_line,
 )
 from peerdisco.worker.inputs.ranged_file import InputError
-
-T = TypeVar("T")
 
 VALUE_ERRORS = (
     ValueError,
@@ -64,7 +60,7 @@ class Evidence:
         """The error of a skipped row for which the evidence is still missing."""
         self._counts.setdefault(self._succeeded, 0)
 
-    def call(self, function: Callable[..., T], *arguments: Any, rows: int = 1) -> T:
+    def call[T](self, function: Callable[..., T], *arguments: Any, rows: int = 1) -> T:
         """Call a function, and mark its exception with the verdict for `is_fault_of_record`.
 
         `rows` is the number of rows that a failure skips. It is 0 for a batch that will be split.
@@ -96,7 +92,7 @@ class Evidence:
     def count_skipped(self, rows: int) -> None:
         self._counts[self._skipped] = self._counts.get(self._skipped, 0) + rows
 
-    def follow(self, outputs: Iterable[T]) -> Iterator[T]:
+    def follow[T](self, outputs: Iterable[T]) -> Iterator[T]:
         """Pass the step's outputs on, and then `finish`."""
         yield from outputs
         self.finish()

@@ -5,8 +5,6 @@ the first parameter of a map, or else the variables of the outermost function's 
 others are shown, since they may hold secrets.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 import reprlib

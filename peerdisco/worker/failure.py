@@ -3,8 +3,6 @@
 The result contains the kind of the error, its traceback, and the record that caused it.
 """
 
-from __future__ import annotations
-
 import errno
 import io
 import linecache
@@ -199,7 +197,7 @@ def hint_at_signature(error: Exception, stage: str, function: Any) -> None:
     try:
         first, second, *_ = signature(function).parameters
         (message,) = error.args
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return
     is_builtin = type(error) in (TypeError, AttributeError) and type(message) is str
     if not is_builtin or "param" in second or second in ("p", "_", "out"):

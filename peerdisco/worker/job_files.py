@@ -3,8 +3,6 @@
 A bad file name is the job's fault, since every node would fail alike.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ An archive consists of `run_logs.FILES_MAGIC` and a tar archive. Nodes refuse su
 read-only tokens. Next: `peerdisco/client/jobs/kept_files.py`, which fetches the files.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterable, Iterator, Sequence

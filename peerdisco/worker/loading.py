@@ -5,8 +5,6 @@ a function makes to its globals or classes would affect later tasks in this work
 persistent process wants that (`persistent.py`). See also `tasks.py`, which calls the functions.
 """
 
-from __future__ import annotations
-
 import io
 import re
 from collections.abc import Callable, Mapping, Sequence

@@ -5,8 +5,6 @@ exceptions of the job's functions propagate, so that a debugger can catch them. 
 which tasks there are.
 """
 
-from __future__ import annotations
-
 import builtins
 import copy
 import dataclasses

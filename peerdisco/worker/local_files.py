@@ -1,7 +1,5 @@
 """File access for a real worker process, relative to one directory."""
 
-from __future__ import annotations
-
 import io
 import os
 from contextlib import suppress

@@ -10,8 +10,6 @@ An empty frame asks a worker to close its objects and to exit. Frames are CBOR a
 working directory; only `file://` inputs have absolute ones.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 

@@ -7,8 +7,6 @@ globals, threads, children and working directory stay, since the objects may nee
 `runner/persistent.py`, where the node decides for how long.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from peerdisco.program.extras import UNLESS_PERSISTENT

@@ -3,8 +3,6 @@
 The ranges are a side result, whose value is a record stream with the bounds: pairs, or one table.
 """
 
-from __future__ import annotations
-
 import io
 from functools import partial
 from typing import Any

@@ -5,8 +5,6 @@ The task ignores such a return value, so those records would otherwise be lost s
 The client refuses such functions if it can tell; a wrapper or a lambda hides them until they run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from inspect import isasyncgen, iscoroutine, isgenerator
 from typing import Any

@@ -3,8 +3,6 @@
 `peerdisco/spec/shuffle/sampling.py` plans these tasks; the arithmetic is in `dataflow/ranges.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator, Sequence
 from itertools import chain, islice, repeat
 from typing import Any

@@ -6,8 +6,6 @@ The real process (`__main__.py`) and the simulator use the same Service. `handle
 and pauses only to yield a frame. Errors of a job are responses, never exceptions.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Generator
 from pathlib import Path
@@ -105,7 +103,7 @@ class Service:
         self.persistent: Persistent | None = None
         self.progress: Callable[[], Progress] | None = None
 
-    def handle(self, frame: bytes) -> Generator[bytes, bytes | None, None]:
+    def handle(self, frame: bytes) -> Generator[bytes, bytes | None]:
         """Run the task in an encoded request, and yield the encoded responses.
 
         The last response is `Completed`.
@@ -130,9 +128,7 @@ class Service:
                     decode(sent, InputsArrived if isinstance(response, InputsWanted) else Extent)
                 )
 
-    def run(
-        self, request: RunTask, warnings: tuple[str, ...] = ()
-    ) -> Generator[Response, Any, None]:
+    def run(self, request: RunTask, warnings: tuple[str, ...] = ()) -> Generator[Response, Any]:
         """Run a task like `handle`, but take and yield decoded messages.
 
         The task's outcome includes the given `warnings`.

@@ -13,8 +13,6 @@ arrive while the task runs are processed then, but with `combine` or `input_hook
 tasks, map and reduce, are in `tasks.py`.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Generator, Iterator, Sequence
 from functools import partial
@@ -54,7 +52,7 @@ from peerdisco.worker.tasks import Task
 if TYPE_CHECKING:
     from peerdisco.dataflow.columns.collect import TableCollector
 
-TaskKind = Callable[[RunTask, Functions, Files], Task]
+type TaskKind = Callable[[RunTask, Functions, Files], Task]
 
 EITHER = "a task writes either Columns or pairs, since they are partitioned differently"
 

@@ -8,8 +8,6 @@ other objects of HTTP libraries, such as sessions, become None. Strings are mask
 Libraries are recognised by name, so none of them is imported.
 """
 
-from __future__ import annotations
-
 import copy
 import enum
 import functools

@@ -3,8 +3,6 @@
 `peerdisco/functions/streams.py` documents their arguments and results.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, BinaryIO

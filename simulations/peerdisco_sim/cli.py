@@ -1,7 +1,5 @@
 """`peerdisco simulate`: runs simulated clusters with faults, and shows how to replay failures."""
 
-from __future__ import annotations
-
 import math
 import time
 from pathlib import Path

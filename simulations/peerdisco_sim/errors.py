@@ -3,8 +3,6 @@
 Pure: it does no I/O and reads no clock.
 """
 
-from __future__ import annotations
-
 
 class EscapedSimulation(RuntimeError):
     """Raised when simulated code uses something that is not simulated, such as a thread.

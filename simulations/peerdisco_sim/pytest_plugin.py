@@ -12,8 +12,6 @@ repeats one seed, `--peerdisco-seeds 500` overrides the number of seeds of each 
 Registered as an entry point of pytest; nothing is imported before a fixture is used.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import shlex
 import sys
@@ -33,7 +31,7 @@ NODES = 5
 SEEDS = 10
 FAULT_PHASE_S = 30.0
 
-SimulateJob = Callable[..., "Trial"]
+type SimulateJob = Callable[..., "Trial"]
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -6,8 +6,6 @@ A stream is seeded by its name (`Random(str)` hashes it with SHA-512, whatever P
 is). The subclass lets `network/ambient.py` distinguish our generators from those of libraries.
 """
 
-from __future__ import annotations
-
 import random
 
 

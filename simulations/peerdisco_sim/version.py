@@ -1,7 +1,5 @@
 """Finds the code's version, which is reported with seeds because any change can alter a run."""
 
-from __future__ import annotations
-
 import sys
 from importlib import metadata
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Names of files in the entries of tags, on pages, and in downloads."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """Inputs from the web, with and without the proxy of the environment."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import gc

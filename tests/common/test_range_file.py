@@ -1,7 +1,5 @@
 """Every `RangeFile` reads and seeks as `io.BytesIO` does."""
 
-from __future__ import annotations
-
 import io
 from dataclasses import replace
 from types import SimpleNamespace

@@ -4,8 +4,6 @@ Its cloud-init knows only the NoCloud data source, and reads the user data from 
 pip and apt know only a web server on the bridge.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 Only the downloads reach the network. The archives stay in `build/`, which `make clean` deletes.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Reads the instructions of a Dockerfile."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -4,8 +4,6 @@
 Each line of standard input is a call of a `Session` method, and each line of output is its result.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import logging

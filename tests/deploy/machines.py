@@ -1,7 +1,5 @@
 """Machines with addresses and DNS names, as namespaces on a bridge that leads nowhere else."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -4,8 +4,6 @@ The router translates each public address to a private address, as most clouds d
 drops all other packets from the laptop. No namespace has a route to any other machine.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

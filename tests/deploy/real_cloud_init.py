@@ -3,8 +3,6 @@
 It needs root, Heat, mmdebstrap, xorriso and qemu-system-x86, so no other target collects it.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

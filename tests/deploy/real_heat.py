@@ -1,7 +1,5 @@
 """`make test-cloud`: what Heat's own engine does with the template, on a mock of a cloud."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from contextlib import closing

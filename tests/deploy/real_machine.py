@@ -3,8 +3,6 @@
 It needs root, mmdebstrap and qemu-system-x86, and about an hour, so no other target collects it.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import threading

@@ -3,8 +3,6 @@
 They need root, mmdebstrap, buildah and some gigabytes, so no other target collects this file.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

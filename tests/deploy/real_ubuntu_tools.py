@@ -3,8 +3,6 @@
 The packages are only unpacked, so the programs do not affect this machine.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 

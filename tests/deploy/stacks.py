@@ -1,7 +1,5 @@
 """A stack of `deploy/openstack/cluster.yaml` in Heat's real engine. See `heat_engine.py`."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The settings of `deploy/cloud-init/node.yaml`. `real_cloud_init.py` boots machines with it."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

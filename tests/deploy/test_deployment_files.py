@@ -1,7 +1,5 @@
 """The files in `deploy/`: judged by their own tools, and their command lines run on a network."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

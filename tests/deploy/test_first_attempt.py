@@ -1,7 +1,5 @@
 """The recipes of docs/cloud.md, from a laptop that reaches the machines only through NAT."""
 
-from __future__ import annotations
-
 import json
 import platform
 import shutil

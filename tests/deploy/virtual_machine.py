@@ -3,8 +3,6 @@
 Its only network is two ports that are forwarded on loopback: ssh, and the node's client port.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -4,8 +4,6 @@ Nothing here waits in real time, and all randomness comes from one seed. A crash
 it had not synced; a partitioned one is unreachable until the caller's timeout.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import errno
@@ -18,7 +16,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -38,7 +36,6 @@ from peerdisco_dht.blobs.service import PULL
 from peerdisco_sim.world.movers import READ, MoverFaults, SimMovers
 from tests.virtual_time import VirtualLoop
 
-T = TypeVar("T")
 Handler = Callable[..., Any]
 DATAGRAM_S = 0.00025
 CONFIG = StorageConfig(

@@ -1,7 +1,5 @@
 """Fills a simulated storage cluster, and checks where its replicas are."""
 
-from __future__ import annotations
-
 import random
 
 from peerdisco_dht import Durability

@@ -1,7 +1,5 @@
 """A node that was away for a week, and two islands that write to one tag."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Batcher: requests share calls, and each gets an answer or an error."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 

@@ -1,7 +1,5 @@
 """Blobs: acknowledged means kept, read means verified."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 
@@ -318,7 +316,7 @@ async def test_a_crash_before_the_sync_loses_nothing_that_was_acknowledged(clust
             )
             try:
                 info = await cluster[number].storage.blobs.put(stream(data))
-            except (Unavailable, OSError, asyncio.CancelledError):
+            except Unavailable, OSError, asyncio.CancelledError:
                 continue
             acknowledged.append((info.id, data))
 

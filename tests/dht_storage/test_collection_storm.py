@@ -5,8 +5,6 @@ collected; nodes crash, are cut off, join and leave; collections run one after a
 with short leases. In the end every blob that an acknowledged tag names must be readable.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import deque
@@ -78,7 +76,7 @@ async def write(cluster, story, number, until):
                 await node(cluster, rng).storage.tags.append(other, urls)
                 story.named[other] = known
                 story.renamed += 1
-        except (StorageError, OSError, asyncio.CancelledError):
+        except StorageError, OSError, asyncio.CancelledError:
             failures += 1
             await asyncio.sleep(0.2)
 
@@ -90,7 +88,7 @@ async def collect(cluster, story, until):
         story.collecting.set()
         try:
             progress = await node(cluster, rng).storage.collector.collect()
-        except (StorageError, OSError, asyncio.CancelledError):
+        except StorageError, OSError, asyncio.CancelledError:
             progress = None
         story.collecting.clear()
         if progress is not None:
@@ -111,7 +109,7 @@ async def name_late(cluster, story, number, until):
         data = rng.randbytes(60)
         try:
             blob = (await node(cluster, rng).storage.blobs.put_bytes(data, owner="late")).id
-        except (StorageError, OSError, asyncio.CancelledError):
+        except StorageError, OSError, asyncio.CancelledError:
             await asyncio.sleep(0.2)
             continue
         old.append((loop.time() + STORMY.lease_s + rng.uniform(0, 10), blob, data))
@@ -125,7 +123,7 @@ async def name_late(cluster, story, number, until):
             await node(cluster, rng).storage.tags.append(tag, [[f"blob:{blob}"]])
             story.named[tag] = {blob: data}
             story.renamed += 1
-        except (StorageError, OSError, asyncio.CancelledError):
+        except StorageError, OSError, asyncio.CancelledError:
             continue
 
 

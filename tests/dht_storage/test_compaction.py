@@ -1,7 +1,5 @@
 """Long tags: what is in segments, and how few of them there are."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

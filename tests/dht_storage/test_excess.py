@@ -1,7 +1,5 @@
 """A node removes excess copies when others have read theirs."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Dead registers leave all disks, and nothing brings them back: cases, storms and planted bugs."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import suppress

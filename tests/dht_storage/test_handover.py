@@ -1,7 +1,5 @@
 """Handover of registers: which old replicas must have answered before a partition is complete."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any, cast
 

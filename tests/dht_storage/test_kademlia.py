@@ -1,7 +1,5 @@
 """Kademlia: lookups find the nearest living nodes, whichever are dead."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import itertools

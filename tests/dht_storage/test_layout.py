@@ -1,7 +1,5 @@
 """The layout: its commands, its state machine, and the decisions of its upkeep."""
 
-from __future__ import annotations
-
 import pytest
 
 from peerdisco_common.codec import decode, encode

@@ -1,7 +1,5 @@
 """Large blobs go by movers, and arrive all the same wherever a mover stops."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import replace

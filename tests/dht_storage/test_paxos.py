@@ -1,7 +1,5 @@
 """The pure rules of registers: acceptor, quorums, values, sessions."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

@@ -1,7 +1,5 @@
 """Every way in which a blob comes to need more copies creates them without waiting for a scan."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

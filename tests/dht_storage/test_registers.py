@@ -1,7 +1,5 @@
 """Registers and tags stay linearizable whatever the network does, and when the layout changes."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 
@@ -61,7 +59,7 @@ class History:
                 tags = cluster.nodes[rng.choice(nodes)].storage.tags
                 try:
                     await tags.append(tag, [[item]], op_id=(f"client-{number}", count))
-                except (Unavailable, Forgotten):
+                except Unavailable, Forgotten:
                     self.failed += 1
                 else:
                     self.acknowledged.append(item)

@@ -1,7 +1,5 @@
 """Repair: all peers take part, the most urgent blobs first, at a rate that yields to clients."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

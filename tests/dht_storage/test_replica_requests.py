@@ -1,7 +1,5 @@
 """The number of copies that a tag wants: more at once, fewer with the next collection."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A disk that fills up: copies go elsewhere, come back, and nothing is ever half there."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import random
@@ -373,7 +371,7 @@ def test_disks_that_fill_up_and_nodes_that_crash_lose_nothing_together(world, se
                 data = draws.randbytes(draws.choice(SIZES))
                 try:
                     info = await node.storage.blobs.put_bytes(data)
-                except (Unavailable, StorageFull):
+                except Unavailable, StorageFull:
                     continue
                 acknowledged[info.id] = data
             await asyncio.sleep(draws.uniform(0, 1))

@@ -1,7 +1,5 @@
 """Tags as users see them: Disco's order and names, attributes, listings, large tags."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

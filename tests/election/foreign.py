@@ -12,8 +12,6 @@ Writes are durable at once, so that what waits for them follows. Fields that onl
 implementations has are left out: who compares them compares nothing.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import random
 import re

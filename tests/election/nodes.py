@@ -1,7 +1,5 @@
 """Real `Groups` drivers of several nodes in one process and one loop, over links in memory."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """What must hold in every cluster at every time (paper, figure 3), checked as it happens."""
 
-from __future__ import annotations
-
 from peerdisco_election import quorum
 from peerdisco_election.membership import configuration_of
 from peerdisco_election.messages import Entry, EntryKind, VoteResponse

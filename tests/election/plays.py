@@ -3,8 +3,6 @@
 They are run by `test_rules.py` on the real core, and by `test_planted_bugs.py` on broken ones.
 """
 
-from __future__ import annotations
-
 import dataclasses
 
 from peerdisco_election.effects import Send

@@ -112,7 +112,7 @@ class Storm:
     def _try(self, member, act):
         try:
             member.run(act)
-        except (Dropped, NotLeader):
+        except Dropped, NotLeader:
             pass
 
     def _calm(self):

@@ -8,8 +8,6 @@ lets time pass. The groups are watched, as in the product: a quiet one has no ti
 cluster is given `timers yes`. A command after `quietly` writes nothing down.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What the core adds to the paper: durability by numbers, limits, and sleeping groups."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

@@ -40,7 +40,7 @@ def work(cluster, step):
         if step in (10, 20):
             voters = "abd" if step == 10 else "abc"
             leader.run(lambda: leader.core.change(voters, cluster.now))
-    except (Dropped, NotLeader):
+    except Dropped, NotLeader:
         pass
 
 

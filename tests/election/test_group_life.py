@@ -1,7 +1,5 @@
 """Groups in the long run: recovered by force, led in turns, joined again, folded away."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The driver: several nodes in one process, real time, and every future settled."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The storms are only worth something if they notice: every planted bug must be found by a seed."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 

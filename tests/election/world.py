@@ -4,8 +4,6 @@ Whatever a member does is checked at once by the `Oracle` (`oracle.py`). Tests g
 the fixtures in `conftest.py`.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import random

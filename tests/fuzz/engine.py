@@ -3,8 +3,6 @@
 Besides what the target checks, no input may take too long or too much memory.
 """
 
-from __future__ import annotations
-
 import argparse
 import faulthandler
 import time

@@ -1,7 +1,5 @@
 """What targets make of the fuzzer's bytes: choices, values, mutations, and pieces of any size."""
 
-from __future__ import annotations
-
 import io
 import struct
 from random import Random

@@ -1,7 +1,5 @@
 """Measures and limits the memory of a target's process."""
 
-from __future__ import annotations
-
 import resource
 import sys
 from contextlib import contextmanager

@@ -5,8 +5,6 @@ product is wrong about an input. `engine.py` mutates the seeds. For each target,
 the log, the inputs that failed, and the corpus from which the next run continues.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

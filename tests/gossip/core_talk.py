@@ -1,7 +1,5 @@
 """Words to talk with a core in tests: what to say to it, and how to read what it says."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

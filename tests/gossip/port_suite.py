@@ -3,8 +3,6 @@
 They touch no socket of their own, so they run on any loop that has datagram endpoints.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

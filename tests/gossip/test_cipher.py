@@ -1,7 +1,5 @@
 """Sealing: only genuine, fresh packets come through, and only they leave a trace."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

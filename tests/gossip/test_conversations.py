@@ -8,8 +8,6 @@ Commands: `node NAME...`, `restart NAME`, `join NAME SEED`, `run SECONDS`, `cras
 `leave NAME`, `stop NAME SECONDS`, `set NAME KEY VALUE`; `quietly run SECONDS` writes nothing down.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

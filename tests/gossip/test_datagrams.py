@@ -1,7 +1,5 @@
 """Channels: payloads reach their handler with the sender's name, and nobody else does."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Who is probed and what follows from silence, one rule at a time."""
 
-from __future__ import annotations
-
 import pytest
 
 from peerdisco_gossip import messages as m

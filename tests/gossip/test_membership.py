@@ -1,7 +1,5 @@
 """The driver: three nodes on real sockets, and its own promises with a datagram source by hand."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

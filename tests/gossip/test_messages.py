@@ -1,7 +1,5 @@
 """The wire: golden bytes, round trips, and the refusal of everything else."""
 
-from __future__ import annotations
-
 import cbor2
 import pytest
 from hypothesis import given

@@ -1,7 +1,5 @@
 """The small parts: rumours, suspicion, awareness, the order of probing."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Both ports keep the same promises, and none of aioudp's traps comes through."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """How views are compared: only what differs is sent, and nothing that differs is missed."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ Every message is encoded and decoded on the way. Nothing here awaits anything. T
 `benchmarks/scale_parts/gossip.py` use it.
 """
 
-from __future__ import annotations
-
 import functools
 import heapq
 import random

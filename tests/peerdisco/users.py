@@ -1,7 +1,5 @@
 """Connections as another user of this machine, for tests that run as root."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

@@ -4,8 +4,6 @@
 the first one; the tests compare what today's code reads with the values here.
 """
 
-from __future__ import annotations
-
 import io
 import time
 from collections import Counter

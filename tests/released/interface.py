@@ -5,8 +5,6 @@ but for what follows the equals signs: `self, tag, urls=, *, update=`; the optio
 parameters that are given by name.
 """
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import re
@@ -62,7 +60,7 @@ def signature(value: Any) -> str:
     """The parameters of a function or class; empty for anything else."""
     try:
         parameters = list(inspect.signature(value).parameters.values()) if callable(value) else []
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return ""
     words: list[str] = []
     stars: dict[object, str] = {

@@ -1,7 +1,5 @@
 """Daemons that run the code of an earlier release, taken out of the history of this repository."""
 
-from __future__ import annotations
-
 import io
 import os
 import shutil

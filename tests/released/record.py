@@ -7,8 +7,6 @@ data directories of three of its daemons: one of everything was stored by its ow
 (`contents.py`), and a job was running when they stopped. An existing archive is kept.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

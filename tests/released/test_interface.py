@@ -1,7 +1,5 @@
 """Programs, scripts and clients that were written for the last release find all that they name."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

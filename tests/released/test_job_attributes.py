@@ -1,7 +1,5 @@
 """Subclasses of `Job` for the first release may use names that later releases gave a meaning."""
 
-from __future__ import annotations
-
 from concurrent import futures
 
 import pytest

@@ -1,7 +1,5 @@
 """Job packs and results name modules. What a program of a release may have pickled stays there."""
 
-from __future__ import annotations
-
 import importlib
 import json
 import os

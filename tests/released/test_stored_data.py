@@ -1,7 +1,5 @@
 """What earlier releases stored is opened whole."""
 
-from __future__ import annotations
-
 import tarfile
 import time
 from collections import Counter

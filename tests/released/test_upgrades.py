@@ -1,7 +1,5 @@
 """A cluster of the last release is upgraded node by node while it works."""
 
-from __future__ import annotations
-
 import io
 import threading
 import time

@@ -4,8 +4,6 @@ Each machine has the simulator's disk and stores, which lose or tear at a power 
 synced. Calls between nodes are tasks on the other node's loop; a dead node never responds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import hashlib

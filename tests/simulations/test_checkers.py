@@ -4,8 +4,6 @@ Each test damages one method of the product for the time of a short run and name
 must complain. The bugs that take many faults to show are in `peerdisco_sim.planted`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

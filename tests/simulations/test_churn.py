@@ -1,7 +1,5 @@
 """Nodes that come and go at the wish of workloads."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Coroutine
 from typing import Any

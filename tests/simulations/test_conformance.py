@@ -4,8 +4,6 @@ A program is an async function of the address that servers bind; it returns plai
 and times may differ between the two, so programs do not return those.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

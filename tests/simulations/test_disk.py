@@ -1,7 +1,5 @@
 """The simulated Disk and the real one keep the same promises; faults and crashes of the former."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

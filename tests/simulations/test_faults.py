@@ -1,7 +1,5 @@
 """Every kind of fault does something, ends, and leaves a cluster that comes to rest."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

@@ -1,7 +1,5 @@
 """The fault phase itself: what a fault does follows from that fault alone."""
 
-from __future__ import annotations
-
 import pytest
 
 from peerdisco_sim.network.network import LAN

@@ -1,7 +1,5 @@
 """A run does not depend on where its code is installed."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

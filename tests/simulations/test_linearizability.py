@@ -1,7 +1,5 @@
 """The decision procedure says yes, no or don't know, and is right where it says yes or no."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Hashable
 

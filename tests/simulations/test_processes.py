@@ -1,7 +1,5 @@
 """Workers inside the world: costs, order, kills, hangs, crashes, files."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Callable, Coroutine

@@ -9,8 +9,6 @@ Each line begins with the second in which something happened:
     n1 commits  one commit of the store, with the groups and the number of rows in it
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import contextmanager
 from pathlib import Path

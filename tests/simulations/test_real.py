@@ -1,7 +1,5 @@
 """Faults on real daemons: the judgement, the drawing, and what the machine itself can do."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import itertools

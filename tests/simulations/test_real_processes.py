@@ -1,7 +1,5 @@
 """Faults for the processes below real daemons: who is hit, and that nothing of theirs stays."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

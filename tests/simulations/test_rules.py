@@ -1,7 +1,5 @@
 """Each rule is silent for what may happen and speaks up for what must not."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

@@ -1,7 +1,5 @@
 """Jobs of whole nodes whose disks are too small for all that they write."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from io import BytesIO

@@ -5,8 +5,6 @@ in the end all machines lose power together. Whatever was acknowledged must be t
 nothing half made may be visible. The same for failed syncs, full disks and corruption.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import random
@@ -126,7 +124,7 @@ def execute(activity, actor, victim, step, *, power):
         async def act():
             try:
                 await activity(storages, actor, told)
-            except (StorageError, OSError):
+            except StorageError, OSError:
                 return  # it was not acknowledged
 
         disk.before_step = crash

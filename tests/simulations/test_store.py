@@ -1,7 +1,5 @@
 """The simulated Store and SQLite keep the same promises; crashes and failures of the former."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import Callable, Coroutine

@@ -1,9 +1,5 @@
 """Schedules from seeds, campaigns, and the knobs that they turn."""
 
-from __future__ import annotations
-
-from typing import TypeVar
-
 import msgspec
 import pytest
 
@@ -26,7 +22,6 @@ from peerdisco_sim.run.settings import (
 from peerdisco_sim.workloads import WORKLOADS
 from peerdisco_sim.world.world import World
 
-T = TypeVar("T")
 SEEDS = range(300)
 
 

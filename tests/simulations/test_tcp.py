@@ -1,7 +1,5 @@
 """Connections under trouble: cuts, kills, power cuts, loss, pauses."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from typing import Any

@@ -1,7 +1,5 @@
 """The timeline page: complete without scripts, alone in the world, and usable by keyboard."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

@@ -1,7 +1,5 @@
 """Datagrams under trouble."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 

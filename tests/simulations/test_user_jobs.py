@@ -1,7 +1,5 @@
 """A user's job under faults: the command, the reference run, the pytest fixture."""
 
-from __future__ import annotations
-
 import functools
 import json
 import os

@@ -1,7 +1,5 @@
 """Pipelines and temporary results under disasters: exactly what one process gives."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """The clock, the queues, the rules of the world, and its end."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

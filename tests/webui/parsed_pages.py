@@ -1,7 +1,5 @@
 """Parses pages, and provides a string that must be escaped in them."""
 
-from __future__ import annotations
-
 from html.parser import HTMLParser
 
 HOSTILE = "<script>alert(1)</script>\"'><img src=x onerror=alert(2)>"

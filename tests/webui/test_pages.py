@@ -1,7 +1,5 @@
 """The pages: self-contained, safe with hostile names, and well-formed."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from typing import Any

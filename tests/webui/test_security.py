@@ -1,7 +1,5 @@
 """Access checks of every route: unauthenticated clients, foreign websites, missing tokens."""
 
-from __future__ import annotations
-
 import base64
 import re
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Interrupted uploads: received bytes are kept for a while and not sent again."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import random

@@ -5,8 +5,6 @@ builds the application. `serving` binds it to an address, unless anyone on the n
 use it without a token.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import ssl
@@ -65,7 +63,7 @@ IDLE_S = 75.0
 STOP_TIMEOUT_S = 1.0
 """How long running requests may continue after the listener closes. Long polls are cut off."""
 
-Service = Callable[[web.Application], AsyncIterator[None]]
+type Service = Callable[[web.Application], AsyncIterator[None]]
 
 GUARD: web.AppKey[Guard] = web.AppKey("guard", Guard)
 ROUTES: web.AppKey[tuple[Route, ...]] = web.AppKey("routes", tuple)

@@ -4,8 +4,6 @@ Jinja2 is imported when the first page is rendered, so a node that serves only R
 Every value is escaped unless a template says otherwise, and no template does.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from dataclasses import dataclass

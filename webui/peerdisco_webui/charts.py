@@ -5,8 +5,6 @@ Pure: it does no I/O and reads no clock.
 `templates/cluster_parts.html` draws the result.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ Errors that also existed in Disco keep Disco's wording, because programs display
 Other errors use the status and the message from `peerdisco_common.rest.errors`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -4,8 +4,6 @@ A page lists a few nodes that the browser may reach, and `static/elsewhere.js` a
 `/healthz`. That is the only cross-origin request that pages may send and that nodes accept.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import re

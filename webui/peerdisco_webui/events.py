@@ -5,8 +5,6 @@ Pure: it does no I/O and reads no clock.
 As in Disco, an event is a line of text whose first word indicates its severity.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ Listing jobs waits for nodes that do not respond, so `NewestJobs` does it in the
 front page. A list that arrives too late for one request is shown by the next request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Sequence

@@ -7,8 +7,6 @@ any such token.
 A link works only on the node that created it, so enforcing single use needs no coordination.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ The main input of a join continues the current line. Its other input is indented
 the join. A chain of many joins therefore stays narrow.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

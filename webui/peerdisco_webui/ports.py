@@ -5,8 +5,6 @@ OSError if the failure is transient. `Cluster.status` and `Cluster.members` retu
 and send no messages. Any other method may call other nodes, and has its own timeout.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

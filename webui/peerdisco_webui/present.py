@@ -1,7 +1,5 @@
 """Jinja filters that format jobs, stages and tasks as progress bars, symbols and short phrases."""
 
-from __future__ import annotations
-
 import datetime as dt
 import math
 from collections.abc import Callable, Sequence

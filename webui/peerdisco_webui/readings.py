@@ -5,22 +5,18 @@ shows the previous one. The longer a read takes, the less often it is repeated. 
 that takes 50 ms is reused by automatic refreshes for 200 times as long, or 10 seconds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Hashable
 from dataclasses import dataclass, field
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from aiohttp import web
 
 from peerdisco_common.background import Spawn, background
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.rest.errors import ApiError, Unavailable
-
-T = TypeVar("T")
 
 KEPT_MAX = 64
 WAIT_S = 0.2
@@ -35,7 +31,7 @@ log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class Reading(Generic[T]):
+class Reading[T]:
     """The result of fetching data from other nodes: either a value or an error.
 
     Both are None until the first read ends.
@@ -65,7 +61,7 @@ class Readings:
         async with background() as self._spawn:
             yield
 
-    async def get(
+    async def get[T](
         self,
         key: Hashable,
         read: Callable[[], Awaitable[T]],

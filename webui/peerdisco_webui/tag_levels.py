@@ -7,8 +7,6 @@ For example, below the prefix `logs:`, the tags `logs:a`, `logs:2026:01` and `lo
 rows: the tag `logs:a` and the folder `logs:2026:`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 

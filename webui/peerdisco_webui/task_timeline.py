@@ -3,8 +3,6 @@
 Pure: it does no I/O and reads no clock.
 """
 
-from __future__ import annotations
-
 from peerdisco_common.plural import plural
 from peerdisco_common.rest.jobs import JobView
 from peerdisco_common.rest.tasks import PHASES, AttemptState, JobTimeline, SpanView

@@ -5,8 +5,6 @@
 start of the timeline.
 """
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

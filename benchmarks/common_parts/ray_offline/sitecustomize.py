@@ -6,8 +6,6 @@ reports to Ray's developers that its statistics are off. No setting turns off al
 cluster of several machines, so the code is replaced on import.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from importlib.machinery import ModuleSpec, PathFinder

@@ -5,8 +5,6 @@ Parquet reader. Decimals are converted to floats, since pandas would group them 
 The small side of a join is put into one partition, as Dask's guide advises to avoid a shuffle.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import date
@@ -23,7 +21,7 @@ from common_parts.session import Work
 from datasets_parts.data import cells
 from pyarrow.parquet import read_schema
 
-Read = Callable[..., dd.DataFrame]
+type Read = Callable[..., dd.DataFrame]
 
 
 @contextmanager

@@ -1,7 +1,5 @@
 """The dataset workloads on DuckDB alone, in one process. Its results are taken as correct."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial

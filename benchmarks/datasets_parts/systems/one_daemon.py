@@ -1,7 +1,5 @@
 """The SQL of TPC-H and TPC-DS on one peerdisco daemon, with a slot for each processor."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path

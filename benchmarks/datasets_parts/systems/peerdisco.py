@@ -3,8 +3,6 @@
 Tables are read from local files. Only the text for the word count is stored in a tag first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial

@@ -3,8 +3,6 @@
 Sail runs in `local-cluster` mode, which has stages and shuffles but uses threads as workers.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator, Mapping

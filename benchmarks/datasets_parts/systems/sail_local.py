@@ -1,7 +1,5 @@
 """The dataset workloads on Sail in its `local` mode, which has no stages and is faster."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from datasets_parts.systems import sail

@@ -1,7 +1,5 @@
 """The dataset workloads on Spark SQL with two processors, using the same broadcast hints."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path

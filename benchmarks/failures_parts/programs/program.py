@@ -5,8 +5,6 @@ files in this folder express the jobs in each system. They import this module by
 that `peerdisco run` does not send the whole benchmark. It needs only the standard library.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import time
@@ -27,7 +25,7 @@ PARTITIONS = 2
 PROGRAM = "program"
 LAST_LINE = "The rows are appended."
 
-Pairs = list[tuple[int, int]]
+type Pairs = list[tuple[int, int]]
 
 
 class Start(NamedTuple):

@@ -3,8 +3,6 @@
 Dask's scheduler keeps no state on disk, so a supervisor replaces it with a new, empty scheduler.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from common_parts import peers

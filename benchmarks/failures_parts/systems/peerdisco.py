@@ -1,7 +1,5 @@
 """Sets up peerdisco as the README does, with default settings and no retry loop for the program."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -3,8 +3,6 @@
 KubeRay does the same.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Sets up Spark standalone with two masters, of which ZooKeeper elects one as the leader."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Tiny calls use a bag, as Dask's guide recommends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path

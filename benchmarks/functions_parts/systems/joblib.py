@@ -1,7 +1,5 @@
 """The function workloads on joblib's local processes, except `submit`, which joblib lacks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path

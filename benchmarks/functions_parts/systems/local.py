@@ -1,7 +1,5 @@
 """The function workloads on a `ProcessPoolExecutor`, whose results are taken as correct."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager

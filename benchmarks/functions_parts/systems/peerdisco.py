@@ -1,7 +1,5 @@
 """The function workloads on three peerdisco daemons on this machine."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from itertools import repeat

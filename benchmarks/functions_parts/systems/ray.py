@@ -3,8 +3,6 @@
 Tiny calls are batched by hand, as Ray's guide recommends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from itertools import chain

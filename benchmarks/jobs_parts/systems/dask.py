@@ -4,8 +4,6 @@ Partitions and results are pickled explicitly, because Dask's own serialization 
 dicts takes ten times as long.
 """
 
-from __future__ import annotations
-
 import pickle
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence

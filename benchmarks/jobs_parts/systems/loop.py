@@ -3,8 +3,6 @@
 They are the baseline: on a single core, no Python framework can be faster.
 """
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

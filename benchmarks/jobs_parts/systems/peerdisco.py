@@ -1,7 +1,5 @@
 """The job workloads on three peerdisco daemons on this machine, with the inputs stored in tags."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
@@ -30,7 +28,7 @@ from peerdisco.functions import sum_combiner
 PARTS = 4
 ONE_SLOT = ("--slots", "1")
 """Three daemons then run three tasks at once, which is closest to the peers' two processes."""
-Links = dict[int, list[int]]
+type Links = dict[int, list[int]]
 
 
 @contextmanager

@@ -1,7 +1,5 @@
 """The table workloads on polars alone, which reads the Parquet files directly."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path

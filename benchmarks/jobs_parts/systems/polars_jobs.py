@@ -1,7 +1,5 @@
 """The table workloads as peerdisco jobs that process Parquet files with polars."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The job workloads on Ray, with two processors on this machine."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The job workloads written with Spark's RDD operators, with two processors on this machine."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager

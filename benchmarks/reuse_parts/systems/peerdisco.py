@@ -1,7 +1,5 @@
 """The steps of the `reuse` benchmark on three peerdisco daemons, with the log stored in a tag."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The workloads of the scaling benchmark on six daemons with eight slots each."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterable, Iterator, Mapping

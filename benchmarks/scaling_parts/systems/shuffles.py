@@ -1,7 +1,5 @@
 """The workloads of `scaling_parts/shuffles.py`, whose tasks do almost nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial

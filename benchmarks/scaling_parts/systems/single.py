@@ -1,7 +1,5 @@
 """The workloads of the scaling benchmark on one core: plain Python loops, and DuckDB."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path

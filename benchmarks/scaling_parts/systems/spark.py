@@ -4,8 +4,6 @@ Spark plans for 48 cores, but runs two tasks at a time in one JVM. Its traces th
 process starts, broadcast traffic or waits for the network, which favours Spark.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections import defaultdict

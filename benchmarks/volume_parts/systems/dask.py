@@ -1,7 +1,5 @@
 """The group-by on Dask DataFrame, with `split_out` as Dask's guide advises for many groups."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The volume workloads on three peerdisco daemons with one slot each."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path

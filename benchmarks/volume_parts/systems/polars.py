@@ -1,7 +1,5 @@
 """The group-by on polars alone, whose streaming engine writes a single file."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path

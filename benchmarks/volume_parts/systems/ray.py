@@ -1,7 +1,5 @@
 """The group-by on Ray Data, with its built-in aggregations and its default shuffle."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path

@@ -3,8 +3,6 @@
 Spark chooses the group-by's partitions itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path

@@ -3,8 +3,6 @@
 This module is pure.
 """
 
-from __future__ import annotations
-
 from peerdisco_common.rest.messages import Level, MemberView, View
 
 

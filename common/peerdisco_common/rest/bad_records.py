@@ -1,7 +1,5 @@
 """The JSON messages of the REST API about the records that a job has skipped; see `messages.py`."""
 
-from __future__ import annotations
-
 from peerdisco_common.places import file_place
 from peerdisco_common.rest.messages import View
 

@@ -3,8 +3,6 @@
 See `messages.py` for the rules that all messages follow. Pure: it does no I/O and reads no clock.
 """
 
-from __future__ import annotations
-
 import enum
 
 from peerdisco_common.rest.messages import View

@@ -3,8 +3,6 @@
 They are used by `/api/v1/deployments`, and printed by `deploy --json`.
 """
 
-from __future__ import annotations
-
 import enum
 
 from peerdisco_common.rest.messages import View

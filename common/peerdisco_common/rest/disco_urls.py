@@ -5,8 +5,6 @@ A blob's Disco URL has the blob's id where Disco had two digits of a hash:
 and garbage collection use. `file_names.py` describes how it carries a file name.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from datetime import UTC, datetime

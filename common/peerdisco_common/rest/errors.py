@@ -7,8 +7,6 @@ them to `application/problem+json`. Any other exception is a bug: it is logged, 
 a plain 500 without details.
 """
 
-from __future__ import annotations
-
 from peerdisco_common.rest.messages import FAULTY_NODE, PROTECTED_TAG, Problem
 
 

@@ -14,8 +14,6 @@ A name in which nothing was replaced uses `vol0`. Earlier releases always wrote 
 names an underscore may stand for any character.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The JSON messages of the REST API about a job's errors, inputs and options; see `messages.py`."""
 
-from __future__ import annotations
-
 import enum
 
 from peerdisco_common.rest.jobs import PlanStepView

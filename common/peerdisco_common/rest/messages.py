@@ -7,8 +7,6 @@ ignore unknown fields: append fields with a default, and never rename or remove 
 Times are seconds since the epoch, sizes are bytes, and -1 means unknown.
 """
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

@@ -3,8 +3,6 @@
 See `messages.py` for the rules that all messages follow. Pure: it does no I/O and reads no clock.
 """
 
-from __future__ import annotations
-
 from peerdisco_common.rest.messages import View
 
 PAUSE_REASON = "by `peerdisco recover`, because the last runs may have been forgotten"

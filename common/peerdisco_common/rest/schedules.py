@@ -1,7 +1,5 @@
 """The REST messages about schedules. All times are seconds since the epoch."""
 
-from __future__ import annotations
-
 import enum
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The REST messages about secrets. No response contains a value."""
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -1,7 +1,5 @@
 """The JSON messages of the REST API about settings; see `messages.py` for the rules."""
 
-from __future__ import annotations
-
 from peerdisco_common.rest.messages import View
 
 

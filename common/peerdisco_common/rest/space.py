@@ -1,7 +1,5 @@
 """The JSON messages of the REST API about the tree of tags and the retention of jobs."""
 
-from __future__ import annotations
-
 import enum
 
 from peerdisco_common.rest.messages import View

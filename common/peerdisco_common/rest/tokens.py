@@ -3,8 +3,6 @@
 This module is pure.
 """
 
-from __future__ import annotations
-
 import enum
 
 from peerdisco_common.rest.messages import View

@@ -7,8 +7,6 @@ They cover garbage collection, the layout, lookups, repair, scrubbing and quotas
 bytes, and times are in seconds.
 """
 
-from __future__ import annotations
-
 import enum
 
 from peerdisco_common.rest.messages import View

@@ -3,8 +3,6 @@
 No notification or response contains the webhook's URL.
 """
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

@@ -1,7 +1,5 @@
 """Pure rules for which nodes receive a new blob, and when its upload may be acknowledged."""
 
-from __future__ import annotations
-
 import enum
 import hashlib
 from collections.abc import Callable, Sequence

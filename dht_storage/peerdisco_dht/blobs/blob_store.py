@@ -8,8 +8,6 @@ removed, so that repair sends a good one. The row of a file that has vanished is
 Nothing here contacts other nodes. For that, see `service.py`, `putting.py` and `reading.py`.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 
@@ -62,7 +60,7 @@ SET_ASIDE = "dht/set_aside"
 BLOBS = "dht/blobs"
 
 
-Judgement = Callable[[str, BlobRow], tuple[Verdict, BlobRow]]
+type Judgement = Callable[[str, BlobRow], tuple[Verdict, BlobRow]]
 """Given a blob's ID and row, returns the verdict, and the row to store if the copy stays."""
 
 

@@ -7,8 +7,6 @@ read that misses the replica set finds these copies with a Kademlia lookup (`kad
 `putting.py` implements uploads, `reading.py` reads, and `blob_store.py` this node's copies.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import (
     AsyncGenerator,
@@ -222,9 +220,7 @@ class Blobs:
         finally:
             reader.close()
 
-    async def _in_foreground(
-        self, pieces: AsyncGenerator[bytes, None]
-    ) -> AsyncGenerator[bytes, None]:
+    async def _in_foreground(self, pieces: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
         """Yield the pieces of a download, and slow down repair traffic while it is in progress."""
         async with aclosing(pieces):
             while True:

@@ -3,8 +3,6 @@
 It takes two bytes per ID and has no false negatives. About one lookup in 400 is a false positive.
 """
 
-from __future__ import annotations
-
 import struct
 
 from peerdisco_dht.blobs.identity import HASH_BYTES

@@ -5,8 +5,6 @@ hashes and the blob's size as 8 bytes. A reader verifies the list of chunk hashe
 and can then verify each chunk on its own, in any order and from any source.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Locks that serialize the operations on one blob, while other blobs proceed in parallel."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -6,8 +6,6 @@ garbage collection that this node knows, and that generation never trashes it. `
 applies both rules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

@@ -1,7 +1,5 @@
 """The messages that nodes exchange about blobs, and their index rows. This module is pure."""
 
-from __future__ import annotations
-
 import enum
 
 from peerdisco_common.codec import Message

@@ -4,8 +4,6 @@ A mover may stop at any point without giving a reason. The caller then continues
 the event loop, as for a small blob, which also reveals whether the copy is corrupt.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
 from dataclasses import dataclass
@@ -54,7 +52,7 @@ class Moved:
     hashes: bytes
 
 
-Piece = bytes | FileWanted | Moved
+type Piece = bytes | FileWanted | Moved
 """An item from an upload's source. The source of a vital blob may yield only bytes."""
 
 
@@ -69,7 +67,7 @@ class BlobFile:
 
     async def copy(
         self, start: int, stop: int, target: Target, steps: Steps = UNPACED
-    ) -> AsyncGenerator[int, None]:
+    ) -> AsyncGenerator[int]:
         """Copy the blob's bytes from `start` to `stop` to `target`, verifying their hashes.
 
         Both offsets must be chunk boundaries. Yields the number of newly copied bytes as the copy

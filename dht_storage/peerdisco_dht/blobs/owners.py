@@ -6,8 +6,6 @@ records the sharers that it sees, so that it notices when the last of them has b
 record may be incomplete, so it only permits a waiver (`collection/waivers.py`), never a deletion.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from peerdisco_dht.ports import Store, Write

@@ -6,8 +6,6 @@ that misses the request is asked again for a while. After that, it learns of rel
 repair, and garbage collection deletes the rest.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress

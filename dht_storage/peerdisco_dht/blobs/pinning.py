@@ -19,8 +19,6 @@ that is requested before the commit, in case this node crashes. It is requested 
 case the tag's attribute has changed in between.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
@@ -56,7 +54,7 @@ REPLICATION_WAIT_S = 5.0
 RECENT_SHARE = 4
 """A recent upload replaces a pin only for `lease_s` divided by this, and at most for RECENT_S."""
 
-Scarce = Mapping[str, int]
+type Scarce = Mapping[str, int]
 """The blobs that have recorded fewer copies than the default, each with that number."""
 
 

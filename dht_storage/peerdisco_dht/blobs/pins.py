@@ -13,8 +13,6 @@ Pins decide only about immediate deletion. `collection/rules.py` explains how th
 collection, and lists every way in which a copy is deleted.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 from peerdisco_common.codec import Message

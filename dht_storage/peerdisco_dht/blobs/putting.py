@@ -15,8 +15,6 @@ Only a few streams are written at a time. An upload holds one of these slots onl
 to write, so a slow client does not block the others.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging
@@ -51,7 +49,7 @@ logger = logging.getLogger(__name__)
 UPLOADS_MAX = 128
 """Maximum number of concurrent large uploads; each takes up to 2 MiB of memory. Others wait."""
 
-_Results = asyncio.Queue[tuple[NodeId, Stored]]
+type _Results = asyncio.Queue[tuple[NodeId, Stored]]
 
 
 @dataclass(frozen=True, slots=True)

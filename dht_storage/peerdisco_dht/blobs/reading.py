@@ -8,8 +8,6 @@ verified chunks reach the caller, so no byte is ever wrong or repeated.
 If the caller wants a large blob in a file, a download only locates a copy, and a mover fetches it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
@@ -31,9 +29,9 @@ HEADER_BYTES_MAX = 64 << 20
 PASSES_MAX = 3
 """Maximum number of tries of one source in one read."""
 
-LookUpHolders = Callable[[], Awaitable[Sequence[NodeId]]]
+type LookUpHolders = Callable[[], Awaitable[Sequence[NodeId]]]
 """Runs a Kademlia lookup, and returns the nodes that have announced the blob."""
-FindHolders = Callable[[], Awaitable[tuple[list[NodeId], bool]]]
+type FindHolders = Callable[[], Awaitable[tuple[list[NodeId], bool]]]
 """Asks all live nodes which of them have the blob; also returns whether all responded."""
 
 
@@ -122,7 +120,7 @@ class BlobReader:
             )
         return self.size
 
-    async def move(self, offset: int, size: int, target: Target) -> AsyncGenerator[int, None]:
+    async def move(self, offset: int, size: int, target: Target) -> AsyncGenerator[int]:
         """Copy as much of a byte range as possible to `target`, using a transfer process.
 
         Yields the number of newly copied bytes as it progresses. The caller must read the rest with
@@ -139,7 +137,7 @@ class BlobReader:
         if offset < stop:
             self.file = None  # its node may be silent, and must not delay each range
 
-    async def pieces(self, offset: int, size: int | None) -> AsyncGenerator[bytes, None]:
+    async def pieces(self, offset: int, size: int | None) -> AsyncGenerator[bytes]:
         """Yield up to `size` verified bytes from `offset`, in pieces. Call `open` first."""
         assert self._download is not None
         stop = self.size if size is None else min(self.size, offset + size)
@@ -253,7 +251,7 @@ class BlobReader:
         else:
             await download.queue.put(None)
 
-    async def _read(self, download: _Download) -> AsyncGenerator[bytes, None]:
+    async def _read(self, download: _Download) -> AsyncGenerator[bytes]:
         reading = (
             self._read_local(download)
             if download.node == self._context.me
@@ -263,7 +261,7 @@ class BlobReader:
             async for chunk in chunks:
                 yield chunk
 
-    async def _read_local(self, download: _Download) -> AsyncGenerator[bytes, None]:
+    async def _read_local(self, download: _Download) -> AsyncGenerator[bytes]:
         chunks = self._blob_store.chunk_list(self._blob)
         download.chunks = chunks
         if chunks is None:
@@ -278,7 +276,7 @@ class BlobReader:
         for index in range(self._next_index, self._get_end_chunk(chunks)):
             yield await self._blob_store.read_chunk(self._blob, chunks, index)
 
-    async def _read_remote(self, download: _Download) -> AsyncGenerator[bytes, None]:
+    async def _read_remote(self, download: _Download) -> AsyncGenerator[bytes]:
         first = self._next_index
         bulk_bytes = self._context.rpc.movers.bytes_min if self._uses_mover else 0
         body = encode(Get(id=self._blob, first=first, end=self._end, bulk_bytes=bulk_bytes))

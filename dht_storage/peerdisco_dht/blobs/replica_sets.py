@@ -8,8 +8,6 @@ replica set. A larger number adds nodes in an order that depends on the blob.
 The attribute `ddfs:durability` sets how many copies an upload for the tag waits for.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from peerdisco_dht.blobs.acknowledgement import Durability, rank
@@ -61,7 +59,7 @@ def replicas_of(attributes: Mapping[str, str]) -> int:
     """Return the number of copies that a tag's attributes request, or 0 for the default."""
     try:
         return check_replicas(attributes[ATTRIBUTE])
-    except (KeyError, Limit):
+    except KeyError, Limit:
         return USUAL
 
 

@@ -3,8 +3,6 @@
 A large blob is pulled by the peer's mover. If that fails, the blob is pushed as a stream.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import nullcontext

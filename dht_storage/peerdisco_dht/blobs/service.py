@@ -6,8 +6,6 @@ stream (`push`). A response of HELD means that the hash was verified, and that t
 directory and its index row are synced.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
@@ -65,7 +63,7 @@ RELEASE = Method("dht/blob/release", Release, Stored)
 PROGRESS = b"."
 """A keepalive byte that is sent during a pull, so that the sender does not time out."""
 
-Fill = Callable[[Offer, ChunkList, Spool], AsyncGenerator[None, None]]
+type Fill = Callable[[Offer, ChunkList, Spool], AsyncGenerator[None]]
 """Writes an offered blob to a spool and verifies it; yields when it has made progress."""
 
 
@@ -210,7 +208,7 @@ class BlobService:
     def _pull(self, peer: NodeId, body: bytes) -> AsyncIterator[bytes]:
         return self._receive(peer, body, partial(self._from_file, peer))
 
-    async def _receive(self, peer: NodeId, body: bytes, fill: Fill) -> AsyncGenerator[bytes, None]:
+    async def _receive(self, peer: NodeId, body: bytes, fill: Fill) -> AsyncGenerator[bytes]:
         """Receive and store an offered blob, unless this node already has it.
 
         Yields PROGRESS markers to keep the sender waiting, and finally an encoded Stored response.
@@ -255,7 +253,7 @@ class BlobService:
 
     async def _from_stream(
         self, pieces: AsyncIterator[bytes], offer: Offer, chunks: ChunkList, spool: Spool
-    ) -> AsyncGenerator[None, None]:
+    ) -> AsyncGenerator[None]:
         chunker = Chunker()
         while (
             piece := await _read_piece(pieces, self._context.config.transfer_timeout_s)
@@ -272,7 +270,7 @@ class BlobService:
 
     async def _from_file(
         self, peer: NodeId, offer: Offer, chunks: ChunkList, spool: Spool
-    ) -> AsyncGenerator[None, None]:
+    ) -> AsyncGenerator[None]:
         async def pace(size: int) -> None:
             timeout_s = self._context.config.transfer_timeout_s
             await self._context.call(peer, PERMIT, Permit(offer.id, size), timeout_s=timeout_s)

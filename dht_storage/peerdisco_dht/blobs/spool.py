@@ -1,7 +1,5 @@
 """The temporary file in which a blob is written before it enters the store."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from peerdisco_dht.ports import Writer

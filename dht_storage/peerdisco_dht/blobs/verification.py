@@ -8,8 +8,6 @@ A verified copy is trusted for a day. This is remembered only in memory, so a re
 extra read. Scrubbing verifies every copy too, but takes two weeks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import Counter

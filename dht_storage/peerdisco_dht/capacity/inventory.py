@@ -6,8 +6,6 @@ A node counts its blobs on request, and caches nothing. The totals show how much
 layout would move, and how far the draining of a node has progressed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -11,8 +11,6 @@ If a count fails because tags are unreachable, the previous count stays in effec
 failure, nothing is refused until a count succeeds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import logging

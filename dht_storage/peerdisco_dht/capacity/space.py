@@ -8,8 +8,6 @@ Below the *read-only* mark, a node accepts no copies at all, and rejects clients
 deleting, changing tags and garbage collection always continue, using the space that remains.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import logging

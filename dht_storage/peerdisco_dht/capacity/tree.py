@@ -6,8 +6,6 @@ prefix. It starts only on request, and is abandoned if nobody asks for it any mo
 use these counts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import math

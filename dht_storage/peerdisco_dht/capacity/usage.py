@@ -6,8 +6,6 @@ A blob counts once per query, however many tags reference it and however many co
 segments of long tags count too. References from one tag to another are not followed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

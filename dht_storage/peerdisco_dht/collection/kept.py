@@ -1,7 +1,5 @@
 """Summarizes what a garbage collection keeps, why and until when. This module is pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from peerdisco_dht.collection.messages import Kept, Restorable

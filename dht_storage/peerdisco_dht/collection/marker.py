@@ -8,8 +8,6 @@ The last message to each node lists the partitions that are complete. It is sent
 has acknowledged all earlier messages, so a lost message can never make a blob appear unreferenced.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -67,7 +65,7 @@ class References:
     restorable: Restorable | None = None
 
 
-ReadReferences = Callable[[str, RegisterValue, int], Awaitable[References]]
+type ReadReferences = Callable[[str, RegisterValue, int], Awaitable[References]]
 """Returns the references of a register, given its name, its value and the generation.
 
 It may also expire old data in the register, unless the generation is 0, which means a dry run. It

@@ -1,7 +1,5 @@
 """The messages of garbage collection, and its replicated state. This module is pure."""
 
-from __future__ import annotations
-
 import msgspec
 
 from peerdisco_common.codec import Message

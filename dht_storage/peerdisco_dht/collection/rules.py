@@ -55,8 +55,6 @@ Other ways in which a copy is deleted
 - It is corrupt, and a good copy has replaced it (`repair/scrub.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 

@@ -5,8 +5,6 @@ The code never awaits between reading a row and submitting its replacement, so i
 concurrent Paxos round.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

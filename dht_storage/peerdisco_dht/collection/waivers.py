@@ -18,8 +18,6 @@ before an immediate collection. A shared waiver applies only to copies with exac
 because removing a waiver always changes the lease. No step compares the clocks of two nodes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence

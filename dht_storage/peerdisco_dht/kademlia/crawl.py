@@ -8,8 +8,6 @@ abandoned have all responded.
 The driver sends each `Query`, passes in the responses, and calls `tick` at `deadline`.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Sequence
 from dataclasses import dataclass

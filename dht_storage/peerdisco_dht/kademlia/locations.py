@@ -10,8 +10,6 @@ Records are only hints. They are kept in memory, and are never withdrawn: a read
 receives, and asks all nodes if the hints lead nowhere.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterable, Sequence
 

@@ -3,8 +3,6 @@
 The transport authenticates every sender. A response repeats the `request` number of its query.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

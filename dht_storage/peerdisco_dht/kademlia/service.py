@@ -9,8 +9,6 @@ returns the replica set that this node computes.
 This module does the I/O for `table.py` and `crawl.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random
@@ -57,7 +55,7 @@ WAITING_MAX = 10_000
 PINGS_MAX = 64
 REFRESHED_BUCKETS_MAX = 20
 
-_Response = tuple[bytes, Datagram]
+type _Response = tuple[bytes, Datagram]
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,8 +5,6 @@ itself, splits a bucket by its contents instead of its range, and finds neighbor
 approximately.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterator
 

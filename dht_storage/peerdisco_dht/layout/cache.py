@@ -6,8 +6,6 @@ before one in which it has responded. The tables of recent placements are kept, 
 still be where an older placement put them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import Callable, Sequence
@@ -23,7 +21,7 @@ LAYOUT_ROW = b"dht/layout"
 TABLES_MAX = 12
 """How many placements' tables are kept: all that may await a handover, and a few older ones."""
 
-QuorumSets = tuple[tuple[NodeId, ...], ...]
+type QuorumSets = tuple[tuple[NodeId, ...], ...]
 """The replica sets that must each contribute a majority to a quorum, with the current one first."""
 
 ABSENT = ""

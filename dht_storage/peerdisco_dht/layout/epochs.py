@@ -6,14 +6,12 @@ sender's, adopts it, and then handles the request. So no node acts on a request 
 different layout, and a new layout spreads with the traffic that needs it, as well as by gossip.
 """
 
-from __future__ import annotations
-
 import enum
 import logging
 from collections.abc import Awaitable, Callable
 
 from peerdisco_common.codec import BadMessage, Message, decode, encode
-from peerdisco_dht.calls import A, Method, Q, pack, unpack
+from peerdisco_dht.calls import Method, pack, unpack
 from peerdisco_dht.layout.cache import LayoutCache
 from peerdisco_dht.layout.layout import decode_layout, encode_layout
 from peerdisco_dht.ports import NodeId, Rpc
@@ -69,7 +67,7 @@ class EpochRpc:
     def epoch(self) -> int:
         return self._layouts.epoch
 
-    async def call(
+    async def call[Q, A](
         self,
         peer: NodeId,
         method: Method[Q, A],
@@ -102,7 +100,9 @@ class EpochRpc:
                     break
         raise ConnectionError(f"{peer} refused {method.name}")
 
-    def serve(self, method: Method[Q, A], handler: Callable[[NodeId, Q], Awaitable[A]]) -> None:
+    def serve[Q, A](
+        self, method: Method[Q, A], handler: Callable[[NodeId, Q], Awaitable[A]]
+    ) -> None:
         """Register `handler` for a remote method.
 
         The handler runs only if the caller uses the same version of the storage layout as this

@@ -19,8 +19,6 @@ a different value.
 `cache.py` keeps the layout on each node.
 """
 
-from __future__ import annotations
-
 import enum
 import sys
 from collections import Counter

@@ -4,8 +4,6 @@ A dry run computes the placement that would result, and the new replicas of ever
 new replica has to receive the whole partition.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -14,8 +14,6 @@ All partitions choose their first node, then all choose their second, and so on,
 pseudorandom order. The result therefore depends only on the set of nodes.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import math

@@ -13,8 +13,6 @@ The row of a deleted register is marked, cleared and finally removed.
 `collection/tombstone_collector.py` explains when each step is safe.
 """
 
-from __future__ import annotations
-
 from peerdisco_dht.registers.messages import (
     ZERO,
     Accept,

@@ -8,8 +8,6 @@ The replica set depends on the layout. A request is therefore sent in the epoch 
 set was determined, or not at all.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -46,9 +44,9 @@ A retry with a higher ballot can succeed without an unresponsive acceptor, where
 acceptor would outlast the caller's timeout.
 """
 
-_EpochRequest = tuple[int, AcceptorRequest]
+type _EpochRequest = tuple[int, AcceptorRequest]
 """A request, and the epoch in which it must be sent."""
-_Collect = Callable[[NodeId, AcceptorResponse | None], bool]
+type _Collect = Callable[[NodeId, AcceptorResponse | None], bool]
 """Receives an acceptor's response, or None if the call failed. Returns True to stop waiting."""
 
 

@@ -5,12 +5,9 @@ are in flight wait, and share the next call, as in a database's group commit. An
 at once, so batching adds no delay.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import Generic, TypeVar
 
 from peerdisco_common.background import try_set_result
 from peerdisco_common.codec import BadMessage
@@ -20,9 +17,6 @@ from peerdisco_dht.errors import Unavailable
 from peerdisco_dht.layout.epochs import StaleEpoch
 from peerdisco_dht.ports import NodeId
 
-Q = TypeVar("Q")
-A = TypeVar("A")
-
 ITEMS_MAX = 256
 """Maximum number of requests in one call."""
 BYTES_MAX = 8 << 20
@@ -30,11 +24,11 @@ BYTES_MAX = 8 << 20
 WAITING_MAX = 8192
 """Maximum number of requests that may wait for one peer. Further ones fail at once."""
 
-Send = Callable[[NodeId, Sequence[Q]], Awaitable[Sequence[A]]]
+type Send[Q, A] = Callable[[NodeId, Sequence[Q]], Awaitable[Sequence[A]]]
 """Sends several requests to a peer in one call, and returns the responses in the same order."""
 
 
-class Batcher(Generic[Q, A]):
+class Batcher[Q, A]:
     """Queues requests for each peer, and sends them in batches.
 
     Args:
@@ -147,7 +141,7 @@ class Batcher(Generic[Q, A]):
                 _fail(batch, ConnectionError("the storage is stopping"))
 
 
-def _fail(batch: Iterable[tuple[object, asyncio.Future[A]]], error: Exception) -> None:
+def _fail[A](batch: Iterable[tuple[object, asyncio.Future[A]]], error: Exception) -> None:
     for _, future in batch:
         if not future.done():
             future.set_exception(error)

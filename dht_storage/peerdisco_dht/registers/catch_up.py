@@ -5,8 +5,6 @@ cluster loses its majority for good, the survivor's copies are all that is left.
 the survivor would still lack every tag that was last written during one of its reboots.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Collection, Mapping, Sequence

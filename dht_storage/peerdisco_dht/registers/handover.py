@@ -15,8 +15,6 @@ A register that has promises but no value is moved too. Otherwise a value that a
 replica set accepts late could outrank the value that the new replica set chooses.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import logging

@@ -8,8 +8,6 @@ majority.
 A listing is not a snapshot. It may or may not reflect names that are created or deleted meanwhile.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain

@@ -4,8 +4,6 @@ Requests travel inside an `EpochRequest`, which carries the sender's layout epoc
 hold a tuple of items, so that many registers can share one call.
 """
 
-from __future__ import annotations
-
 import enum
 
 from peerdisco_common.codec import Message

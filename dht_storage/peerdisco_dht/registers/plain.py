@@ -1,7 +1,5 @@
 """The actions of a plain register, whose content is opaque bytes."""
 
-from __future__ import annotations
-
 from peerdisco_common.codec import BadMessage, Message, decode
 from peerdisco_dht.registers.value import Change, Decision, NoChange, Refuse, is_past
 

@@ -38,8 +38,6 @@ Node c does not append y twice, because the value also records which operations 
 (`value.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict, deque
 from collections.abc import Callable, Sequence
@@ -93,12 +91,12 @@ PROMISES_BYTES_MAX = 32 << 20
 """Maximum encoded size of the cached values. Decoded, they take several times as much memory."""
 NEVER_WRITTEN = DecodedValue(version=0, content=None, sessions=())
 
-KindOf = Callable[[str], Kind]
+type KindOf = Callable[[str], Kind]
 """Returns the kind of the register with a given name, or raises BadMessage for an unknown kind."""
-Observe = Callable[[str, object | None], None]
+type Observe = Callable[[str, object | None], None]
 """Receives a register's name and new content after each committed batch."""
 
-_Outcome = asyncio.Future[tuple[OperationResponse, ...]]
+type _Outcome = asyncio.Future[tuple[OperationResponse, ...]]
 
 
 class _TooFewReachable(Exception):

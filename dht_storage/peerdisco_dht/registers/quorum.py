@@ -5,8 +5,6 @@ sets, and a quorum is a majority of each of them, as in Raft's joint consensus. 
 consecutive epochs therefore always intersect.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from peerdisco_common.codec import BadMessage, decode

@@ -4,11 +4,8 @@ Each register is linearizable by itself. There are no transactions across regist
 explains the protocol.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TypeVar
 
 from peerdisco_common.codec import encode
 from peerdisco_dht.errors import Forgotten
@@ -17,8 +14,6 @@ from peerdisco_dht.registers.plain import CompareAndSet, Create, Delete
 from peerdisco_dht.registers.router import Router
 from peerdisco_dht.registers.rows import AcceptorRows
 from peerdisco_dht.registers.watching import Watch
-
-T = TypeVar("T")
 
 PREFIX = "r/"
 """The names of plain registers have this prefix, so that they never collide with those of tags."""
@@ -44,7 +39,7 @@ class Registers:
         self._router = router
         self._rows = rows
 
-    def watch(self, prefix: str, select: Callable[[bytes], T | None]) -> Watch[T]:
+    def watch[T](self, prefix: str, select: Callable[[bytes], T | None]) -> Watch[T]:
         """Return an in-memory view of the keys on this node that begin with `prefix`.
 
         `select` converts a key's value to what the view keeps, or returns None to omit the key.

@@ -6,8 +6,6 @@ register recognizes its session and sequence number. A read usually needs no pro
 acceptors directly.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

@@ -9,8 +9,6 @@ the deleted registers, and would bring them back. Its rows are *outdated*. It se
 until `wipe_if_outdated` has deleted them all.
 """
 
-from __future__ import annotations
-
 import asyncio
 import bisect
 import logging

@@ -4,8 +4,6 @@ A peer can use the node as an acceptor, ask it to propose operations, and list i
 or by partition. Expected failures are reported inside the responses.
 """
 
-from __future__ import annotations
-
 from peerdisco_dht.calls import Method
 from peerdisco_dht.context import StorageContext
 from peerdisco_dht.ports import NodeId

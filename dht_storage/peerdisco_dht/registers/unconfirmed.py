@@ -5,8 +5,6 @@ acknowledged write, but it may also contain a write that will still be undone. N
 based on such a value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

@@ -9,8 +9,6 @@ results of recent IDs. The record is committed together with the change, so ever
 the change also recognizes the retry.
 """
 
-from __future__ import annotations
-
 from bisect import bisect
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -78,7 +76,7 @@ class Refuse:
     permanent: bool = False
 
 
-Decision = Change | NoChange | Refuse
+type Decision = Change | NoChange | Refuse
 
 
 def is_past(expected: int, version: int) -> bool:

@@ -5,13 +5,10 @@ disk. Every committed change is on a majority, so the watches of all live nodes 
 nothing. A single watch is outdated if its node has missed a change, which `refresh` corrects.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import Generic, TypeVar
 
 from peerdisco_common.codec import BadMessage, decode
 from peerdisco_dht.errors import StorageError
@@ -21,10 +18,8 @@ from peerdisco_dht.registers.rows import SCAN_ROWS, AcceptorRows
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
-
-class Watch(Generic[T]):
+class Watch[T]:
     """A local, possibly outdated view of the replicated keys whose names begin with a prefix.
 
     The view contains only the keys that this node stores.

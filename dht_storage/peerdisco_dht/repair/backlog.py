@@ -4,8 +4,6 @@ Blobs with the fewest copies go first, and among those the smallest. If the queu
 urgent transfers are dropped. A failed transfer is repeated only after a pause.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 
 from msgspec import Struct
@@ -23,7 +21,7 @@ BACKOFF_S_MIN = 0.5
 REMEMBERED_MAX = 10_000
 """How many deliveries and failures are remembered; forgetting one costs a message or a copy."""
 
-_Copy = tuple[str, NodeId]
+type _Copy = tuple[str, NodeId]
 
 
 # With gc=False, Python's collector skips transfers. Walking a full backlog would block the loop.

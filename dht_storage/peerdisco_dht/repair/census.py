@@ -1,7 +1,5 @@
 """Counts the copies of blobs on all nodes, without repairing anything."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -65,7 +63,7 @@ async def count_copies(
                 response = await context.call(node, CHECK, request)
             for blob, has in zip(some, complete(node, response.held, some), strict=True):
                 found[blob] += has
-        except (OSError, StaleEpoch, BadMessage):
+        except OSError, StaleEpoch, BadMessage:
             silent.add(node)
 
     # Non-replicas are asked only for scarce blobs: they may stand in, or have yet to send a copy.

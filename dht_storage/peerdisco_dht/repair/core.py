@@ -13,8 +13,6 @@ Suppose that x belongs on a, b and c, and that c dies. On node a, the record of 
 Nothing is saved to disk, because a restarted node simply scans again.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Container, Iterator

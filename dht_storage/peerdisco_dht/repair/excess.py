@@ -1,7 +1,5 @@
 """Removes the copies of blobs that a change of the layout has left on the wrong node."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
@@ -133,7 +131,7 @@ class ExcessCopies:
         ]
         try:
             responses = await self._sender.hold(replica, holds)
-        except (OSError, BadMessage):
+        except OSError, BadMessage:
             return []
         return [
             hold.id

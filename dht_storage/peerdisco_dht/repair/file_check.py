@@ -8,8 +8,6 @@ is read; `scrub.py` verifies the contents.
 The index keeps the row of a missing file, so a file that an operator puts back counts again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

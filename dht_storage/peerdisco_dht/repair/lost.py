@@ -6,8 +6,6 @@ nodes are down at once, when a node is given up, and when a node finds no replac
 register stores the results, and whether a search is unfinished, so that another node can take over.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Sequence

@@ -9,8 +9,6 @@ responded that they lack the blob. Until then this node reports the blob as scar
 others still count the lost copy. If many copies are lost, all nodes are also asked to scan.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -11,8 +11,6 @@ the new number for all of the tag's blobs (`requests.py`), and reports that file
 Floors are saved, and all of a tag's nodes do this work, so a crash does not lose an increase.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence

@@ -18,8 +18,6 @@ the writer stores no data, or the cluster must survive several failures, each re
 *confirms* its new copy with the others a moment later.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterable, Mapping, Sequence

@@ -11,8 +11,6 @@ raised at once in all of these cases:
 Lowering the number depends on all tags that share a blob, which only garbage collection knows.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import OrderedDict

@@ -9,8 +9,6 @@ A *stand-in* is a node outside the replica set that stores a copy for a full or 
 leaving node uses stand-ins for faulty replicas too, because those are never replaced.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Mapping, Sequence
 

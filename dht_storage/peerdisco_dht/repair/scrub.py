@@ -10,8 +10,6 @@ then, it may be the best copy that is left. The reported number of damaged copie
 a pass, and includes those that a reader has found.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Sequence

@@ -5,20 +5,15 @@ from a call that times out until a call that does not. It receives only one call
 other calls fail at once. Repair polls the blobs of those calls again, as after any failure.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import TypeVar
 
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import Unavailable
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.ports import NodeId
-
-T = TypeVar("T")
 
 PEERS_MAX = 1000
 TRIAL_WAIT_S = 0.1
@@ -35,7 +30,7 @@ class SilentPeers:
         self._is_on_trial: BoundedDict[NodeId, bool] = BoundedDict(PEERS_MAX)
         """For each silent peer, whether a call to it is in progress."""
 
-    async def call(self, peer: NodeId, ask: Callable[[NodeId], Awaitable[T]]) -> T:
+    async def call[T](self, peer: NodeId, ask: Callable[[NodeId], Awaitable[T]]) -> T:
         """Return `ask(peer)`. Raise TimeoutError at once if a silent peer has a call already."""
         if self._is_on_trial.get(peer):
             raise TimeoutError(f"{peer} does not respond")
@@ -54,7 +49,7 @@ class SilentPeers:
             if has_timed_out:
                 self._is_on_trial[peer] = False
 
-    async def ask_all(
+    async def ask_all[T](
         self, peers: Sequence[NodeId], ask: Callable[[NodeId], Awaitable[T]]
     ) -> dict[NodeId, T | Exception]:
         """Like `fanout.ask_all`, but wait only briefly for the silent peers."""

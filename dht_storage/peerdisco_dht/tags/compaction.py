@@ -7,8 +7,6 @@ get thousands of small segments this way, so adjacent segments are merged when t
 Compaction needs no lock. A `Compact` that comes too late finds other items, and changes nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Container, Sequence

@@ -1,7 +1,5 @@
 """Computes and applies the differences between versions of a tag. See `head.Delta`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from peerdisco_dht.pacing import in_steps

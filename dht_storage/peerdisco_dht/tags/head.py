@@ -16,8 +16,6 @@ is discarded when two garbage collections have both found that the period is ove
 `tags.py` sends these actions. `versions/rules.py` maintains the head's log of earlier versions.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

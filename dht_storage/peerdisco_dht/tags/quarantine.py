@@ -6,8 +6,6 @@ generation reports the same (see `head.EndQuarantine`). So one jump of a clock d
 undelete either commits before that change or is refused, so a restored tag has all its blobs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from peerdisco_common.codec import encode

@@ -16,8 +16,6 @@ because a slow one would block the event loop, and whoever can read a node's dis
 anyway. Tokens should therefore be hard to guess.
 """
 
-from __future__ import annotations
-
 import enum
 import hmac
 from dataclasses import dataclass
@@ -119,7 +117,7 @@ def reveal(secret: Secret, given: str | None, key: bytes) -> str | None:
         return given
     try:
         data = AESGCM(key).decrypt(secret.salt[:NONCE_BYTES], secret.encrypted, None)
-    except (InvalidTag, ValueError):
+    except InvalidTag, ValueError:
         return None
     return data.decode("utf-8", "surrogatepass")
 

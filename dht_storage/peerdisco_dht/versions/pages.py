@@ -4,8 +4,6 @@ Each such blob is a *page*. A new page absorbs the newest pages that are not muc
 itself. So a tag has few pages, and each version is rewritten only a logarithmic number of times.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Sequence

@@ -7,8 +7,6 @@ change of the tag's register. Garbage collection stops marking the version's blo
 read the register again, and found the version gone.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field

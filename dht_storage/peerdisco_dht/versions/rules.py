@@ -5,8 +5,6 @@ log. Both happen in one change of one register, so garbage collection always fin
 either in the tag or in its log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """`VersionedTags`: the interface for listing, reading, restoring and dropping earlier versions."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, suppress
@@ -46,7 +44,7 @@ REVERT_TRIES_MAX = 8
 LISTED_MAX = 10_000
 """The maximum number of versions in one page of a listing."""
 
-Admit = Callable[[Sequence[Urls]], Awaitable[None]]
+type Admit = Callable[[Sequence[Urls]], Awaitable[None]]
 """Raises OverQuota if the tag may not have these entries."""
 
 
@@ -151,7 +149,7 @@ class VersionedTags(Tags):
                             return await self._write(name, action, op_id)
                         await asyncio.sleep(self._context.rng.uniform(0, RACE_PAUSE_S))
                 action = await self._plan_revert(name, version, if_version, caller, admit, pins)
-            except (Conflict, Denied, NoSuchTag, NoSuchVersion, OverQuota):
+            except Conflict, Denied, NoSuchTag, NoSuchVersion, OverQuota:
                 # This may be the retry of a revert that was applied. The register answers a retry
                 # from memory, and otherwise refuses this action, since no tag has version 0.
                 if op_id is not None:

@@ -6,8 +6,6 @@ proposal's future is resolved when an entry is applied at the proposal's log ind
 has another term, a different leader has replaced the proposal, which then fails with `Dropped`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

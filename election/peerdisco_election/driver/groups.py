@@ -11,8 +11,6 @@ exchanged between nodes instead of groups (`peer_monitor.py`).
 Start reading at `Groups._turn`. `group.py` performs the effects of a single group.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import itertools
@@ -21,7 +19,6 @@ import random
 import zlib
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Generic, TypeVar
 
 from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_election import quorum
@@ -69,9 +66,8 @@ STALL_MIN = 0.02
 TURN_PROPOSALS = 1024
 """Proposals taken in one turn; further groups wait for the next."""
 
-G = TypeVar("G")
 
-Part = Envelope | NodeHeartbeat | NodeHeartbeatResponse | LedGroups
+type Part = Envelope | NodeHeartbeat | NodeHeartbeatResponse | LedGroups
 
 Response = (
     NodeHeartbeatResponse | AppendResponse | HeartbeatResponse | SnapshotResponse | VoteResponse
@@ -555,7 +551,7 @@ class Groups:
         self._writer.end(reason)
 
 
-class Timers(Generic[G]):
+class Timers[G]:
     """A priority queue of deadlines, with at most one deadline for each group.
 
     A deadline that is changed or removed stays in the heap, and is skipped when it reaches the top.

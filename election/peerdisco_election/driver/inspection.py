@@ -5,8 +5,6 @@ recovery (`recovery.py`) runs on the node whose copy is kept. It should be refus
 could still form, or if another survivor has newer entries (`Overview.find_recovery_obstacle`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

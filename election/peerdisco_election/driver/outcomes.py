@@ -1,7 +1,5 @@
 """Helpers for the futures on which callers wait, which tolerate callers that have given up."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """The interfaces through which the Raft driver reaches the application and the network."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from typing import Protocol
@@ -9,7 +7,7 @@ from typing import Protocol
 CHANNEL = 2
 """The datagram channel of the heartbeats between nodes."""
 
-Address = tuple[str, int]
+type Address = tuple[str, int]
 
 
 class StateMachine(Protocol):

@@ -15,12 +15,10 @@ The functions here return writes, which `writer.py` commits. Damaged data raises
 never repaired, because a member that forgets entries or votes can break Raft's guarantees.
 """
 
-from __future__ import annotations
-
 import urllib.parse
 import zlib
 from collections.abc import Iterator, Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_election.effects import Persist
@@ -35,9 +33,7 @@ from peerdisco_election.messages import (
     Snapshot,
 )
 
-T = TypeVar("T")
-
-Write = tuple[bytes, bytes | None]
+type Write = tuple[bytes, bytes | None]
 
 ROOT = b"raft/"
 SCAN_ROWS = 1000
@@ -226,12 +222,12 @@ def _encode_row(key: bytes, value: object) -> bytes:
     return zlib.crc32(content, zlib.crc32(key)).to_bytes(4) + content
 
 
-def _read(store: Store, group: str, key: bytes, kind: type[T]) -> T | None:
+def _read[T](store: Store, group: str, key: bytes, kind: type[T]) -> T | None:
     value = store.get(key)
     return None if value is None else _decode_row(group, key, value, kind)
 
 
-def _decode_row(group: str, key: bytes, value: bytes, kind: type[T]) -> T:
+def _decode_row[T](group: str, key: bytes, value: bytes, kind: type[T]) -> T:
     content = value[4:]
     if zlib.crc32(content, zlib.crc32(key)).to_bytes(4) != value[:4]:
         raise CorruptLog(group, f"wrong checksum of {key!r}")

@@ -4,8 +4,6 @@ While one batch is being written, the next is collected. If the store fails, `ru
 whole driver stops, so a write that failed is never acknowledged.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field

@@ -6,8 +6,6 @@ is ever modified, so an interrupted backup cannot harm another. `history.py` dec
 supersede others. `copying.py`, `restoring.py` and `upkeep.py` do the work.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress

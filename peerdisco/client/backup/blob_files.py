@@ -4,8 +4,6 @@ A file counts only if its size matches the size in its name. One listing therefo
 are present, and a truncated file is never mistaken for a blob.
 """
 
-from __future__ import annotations
-
 import re
 import threading
 from collections.abc import Iterable, Iterator, Sequence

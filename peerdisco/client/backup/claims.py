@@ -6,8 +6,6 @@ alone. A claim has a timestamp in its name and is renewed regularly, so the clai
 program expires.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 import secrets

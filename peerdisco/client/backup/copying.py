@@ -5,8 +5,6 @@ tag, and blobs never change. If a blob is gone because the tag has changed meanw
 read again.
 """
 
-from __future__ import annotations
-
 import io
 import tempfile
 import threading

@@ -4,8 +4,6 @@ Files are written atomically. An object store guarantees this itself. Elsewhere,
 under a name in `partial/`, and moved when it is complete.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import re

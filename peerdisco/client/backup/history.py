@@ -5,8 +5,6 @@ backup belongs to the cluster of a later backup only if the later backup shares 
 its tags. Otherwise, it belongs to an unnamed cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime

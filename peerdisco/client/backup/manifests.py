@@ -5,8 +5,6 @@ manifest does. Anyone who can write to the target can forge a manifest, so only 
 and sizes of blobs ever become part of a path.
 """
 
-from __future__ import annotations
-
 import gzip
 import re
 import secrets

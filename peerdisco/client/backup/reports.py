@@ -1,7 +1,5 @@
 """The reports returned by a backup, restore, verification or prune."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ The node names an upload by its hash, which verifies the content. The upload's l
 for a day. If blobs are gone nevertheless, the node rejects their tag, and they are uploaded again.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Saves a schedule as its program's tag, with the schedule's settings in an attribute."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Selects the tags for a backup or a restore by their names, and finds their tokens."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Verifies a backup, and removes old backups with their blobs. Neither needs a cluster."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 
 from peerdisco.client.backup.blob_files import (

@@ -8,8 +8,6 @@ of its results have been read, and each thread exits when it has no more work.
 Nothing here refers to the `Executor`, so it can be garbage collected while its calls run.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import sys
@@ -70,7 +68,7 @@ class Promise(Protocol):
     def set_exception(self, exception: BaseException, /) -> None: ...
 
 
-_Waiting = tuple[Promise, Hashable, Call]
+type _Waiting = tuple[Promise, Hashable, Call]
 """An unsent call, with its promise and the key that identifies its function (`window.kind_of`)."""
 
 

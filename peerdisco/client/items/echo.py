@@ -4,8 +4,6 @@ This text comes from the nodes and is untrusted. It is escaped, and no module or
 is imported or opened. `node/coordination/state/captured_output.py` is the nodes' side.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 import threading

@@ -3,8 +3,6 @@
 This module contains the public interface. `dispatcher.py` sends the calls and reads the results.
 """
 
-from __future__ import annotations
-
 import operator
 import time
 import weakref
@@ -14,7 +12,7 @@ from functools import partial
 from itertools import islice
 from queue import Empty, SimpleQueue
 from types import TracebackType
-from typing import Any, Literal, ParamSpec, TypeVar
+from typing import Any, Literal
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.items.dispatcher import Dispatcher
@@ -28,9 +26,6 @@ from peerdisco.client.submitting.stages import RESOURCES, check_resources
 from peerdisco.client.waiting import create_future, take_next
 from peerdisco.messages import Capacity, Resources
 from peerdisco.spec.resources import tasks_at_once
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 JOB_PREFIX = "executor"
 
@@ -105,7 +100,9 @@ class Executor(futures.Executor):
     def _broken(self) -> str:
         return self._dispatcher.broken
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> futures.Future[T]:
+    def submit[**P, T](
+        self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> futures.Future[T]:
         """Schedule `fn(*args, **kwargs)` on the cluster, and return a future of the result.
 
         Changes that you make to the arguments afterwards do not affect the call.
@@ -122,7 +119,7 @@ class Executor(futures.Executor):
         self._snapshots.submit(future, fn, args, kwargs)
         return future
 
-    def map(
+    def map[T](
         self,
         fn: Callable[..., T],
         *iterables: Iterable[Any],

@@ -1,7 +1,5 @@
 """Finds the display name of the function that a `peerdisco.map` or `Executor` job calls."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 

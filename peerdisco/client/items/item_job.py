@@ -4,8 +4,6 @@ This module uploads the items, submits the job and downloads the results. `peerd
 the items, and `peerdisco/dataflow/values/item_results.py` pickles the results.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import sys

@@ -6,8 +6,6 @@ would build them in the same way. The key does not depend on which of their valu
 separately as shared objects, called parcels. `resumption.py` uses the keys.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -23,7 +21,7 @@ from peerdisco.items.kinds import SCALARS, SHARED_BYTES_MIN
 from peerdisco.items.parcels import KEY_BYTES, VALUE, Loaded, Reference, Role, Table, trailer_of
 from peerdisco.program.value_hash import Parts, ValueHash, encoded
 
-Read = Callable[[str], bytes]
+type Read = Callable[[str], bytes]
 """A function that returns the content of the blob at a URL."""
 
 _DEFINITION = "definition"
@@ -53,7 +51,7 @@ class _Parcel(Loaded):
     walked: tuple[bytes, _Walk] | None = None
 
 
-_Cache = dict[Reference, _Parcel | None]
+type _Cache = dict[Reference, _Parcel | None]
 
 
 class ItemKeys:
@@ -109,7 +107,7 @@ class ItemKeys:
             if not holders and all(map(_is_small, arguments)):
                 return blake3(encoded(arguments)).digest(KEY_BYTES)
             return _Walk(item.within).of((holders, arguments))[-KEY_BYTES:]
-        except (_Unreadable, MemoryError):
+        except _Unreadable, MemoryError:
             raise
         except Exception:  # the item cannot be loaded with stand-ins alone
             return None

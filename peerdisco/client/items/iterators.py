@@ -1,19 +1,15 @@
 """Iterator wrappers that make a `Map` work with progress bars and asyncio."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import AsyncIterator, Generator, Iterator
 from concurrent.futures import Future
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
-class Counted(Generator[T, None, None]):
+class Counted[T](Generator[T]):
     """A generator whose `len` is the number of remaining values, which tqdm uses as its total."""
 
-    def __init__(self, values: Generator[T, None, None], count: int) -> None:
+    def __init__(self, values: Generator[T], count: int) -> None:
         self._values = values
         self._left = count
 
@@ -32,7 +28,7 @@ class Counted(Generator[T, None, None]):
         return self._values.throw(*error)
 
 
-async def in_threads(values: Iterator[T]) -> AsyncIterator[T]:
+async def in_threads[T](values: Iterator[T]) -> AsyncIterator[T]:
     """Iterate over `values` asynchronously, fetching each value in a new thread.
 
     The iterator must not yield None, which marks its end.

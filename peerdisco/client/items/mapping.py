@@ -4,8 +4,6 @@ A `Map` holds the list of finished batches, but the values of only one batch at 
 else stays in the cluster, so any program can read the results again, even after the job was killed.
 """
 
-from __future__ import annotations
-
 import operator
 import sys
 import threading
@@ -16,7 +14,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Itera
 from concurrent.futures import Future
 from contextlib import closing, contextmanager, suppress
 from functools import partial
-from typing import Any, Generic, NoReturn, SupportsIndex, TypeVar, overload
+from typing import Any, NoReturn, SupportsIndex, overload
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import (
@@ -57,12 +55,11 @@ READ_AHEAD_MAX = 8
 READ_AHEAD_BYTES_MAX = 4 << 20
 """A batch above this size is not read ahead."""
 
-T = TypeVar("T")
 
 _FIRST = operator.attrgetter("first")
 
 
-def map(  # noqa: A001 - it stands for the builtin
+def map[T](  # noqa: A001 - it stands for the builtin
     function: Callable[..., Awaitable[T]] | Callable[..., T],
     /,
     *iterables: Iterable[Any],
@@ -178,7 +175,7 @@ def _check_length(iterables: Iterable[Iterable[Any]]) -> None:
         )
 
 
-class Map(Generic[T]):
+class Map[T]:
     """The results of `peerdisco.map`, in the order of the items. This class is thread-safe.
 
     You can iterate with `for` or `async for`, or read `results[index]`, as often as you like. Each
@@ -630,7 +627,7 @@ class _Progress:
                 self._status = self._job.cluster.job(
                     self._job.name, since=VERSION_NEVER, wait_s=wait_s, patience_s=STATUS_TIMEOUT_S
                 )
-        except (NoCluster, Unavailable):
+        except NoCluster, Unavailable:
             return None
         return self._status
 

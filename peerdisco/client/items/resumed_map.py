@@ -1,7 +1,5 @@
 """Finds the earlier map that `peerdisco.map(resume=...)` names, and checks that it is resumable."""
 
-from __future__ import annotations
-
 import sys
 from functools import partial
 

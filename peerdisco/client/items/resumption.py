@@ -13,8 +13,6 @@ Until the results are copied, the new job's tag keeps the old blobs alive. A map
 new job follows that job's plans.
 """
 
-from __future__ import annotations
-
 import zlib
 from bisect import bisect_right
 from collections import Counter

@@ -1,7 +1,5 @@
 """Pickles each `Executor` call when it is submitted, so that later changes do not affect it."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from typing import Any, NamedTuple

@@ -5,8 +5,6 @@ record omits details that vary between runs of a program: file names, line numbe
 `item_keys.py` hashes the stand-ins.
 """
 
-from __future__ import annotations
-
 import io
 import pickle
 import weakref

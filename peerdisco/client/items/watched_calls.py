@@ -1,7 +1,5 @@
 """Tells a scheduled run which `Executor` calls failed, and whether the program saw the errors."""
 
-from __future__ import annotations
-
 from concurrent import futures
 from typing import Any
 

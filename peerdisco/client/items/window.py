@@ -6,8 +6,6 @@ each finished call widens the window, until it holds `AHEAD_S` seconds of work. 
 the window immediately.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Hashable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """The list of bad records that a job has skipped, and the warnings about what it has skipped."""
 
-from __future__ import annotations
-
 from peerdisco_common.plural import plural
 from peerdisco_common.rest.bad_records import BadRecordList, BadRecordView
 from peerdisco_common.rest.jobs import JobState, JobView

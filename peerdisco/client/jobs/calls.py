@@ -1,7 +1,5 @@
 """Inspects the signatures of a job's readers, streams and reduce function before submission."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Previews of a job's first result rows as text and HTML, for prompts and notebook cells."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
@@ -22,7 +20,7 @@ ROWS_MAX, COLUMNS_MAX, CELL_CHARACTERS_MAX = 10, 20, 60
 WAIT_S = 5.0
 """The maximum wait for a preview, since the cluster may be down or recomputing a lost result."""
 
-_Parts = Callable[[Reader], Iterable[Iterable[Any]]]
+type _Parts = Callable[[Reader], Iterable[Iterable[Any]]]
 
 
 @dataclass(frozen=True, slots=True)

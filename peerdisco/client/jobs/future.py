@@ -4,8 +4,6 @@
 A few threads watch all jobs that have callbacks. They exit when no such job is left.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import re
@@ -20,7 +18,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from queue import Empty, SimpleQueue
-from typing import Any, Protocol, Self, TypeVar
+from typing import Any, Protocol, Self
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import JobError, NoCluster, PeerdiscoError, StillRunning, Unavailable
@@ -64,9 +62,6 @@ _NODE = re.compile(rf"^({JOB}(?:[^/@]*@)?)[^/]*")
 
 _creating = threading.Lock()
 
-T = TypeVar("T")
-J = TypeVar("J", bound="Future")
-
 
 class JobHost(Protocol):
     """The object that reports on a job and controls it: a `Cluster` or an `InlineJob`."""
@@ -104,7 +99,7 @@ class Outages:
     is_known: bool = False
     is_silent: bool = False
 
-    def retry(self, request: Callable[[], T], deadline: float = math.inf) -> T:
+    def retry[T](self, request: Callable[[], T], deadline: float = math.inf) -> T:
         """Call `request`, and retry it while the cluster is unreachable.
 
         The error is raised once the deadline has passed, or at once if the job is not known to
@@ -348,7 +343,7 @@ class Future:
         return list(self._job_host.ready_outputs(self.name, len(job.stages) - 1))
 
 
-def as_completed(jobs: Iterable[J], timeout: float | None = None) -> Iterator[J]:
+def as_completed[J: Future](jobs: Iterable[J], timeout: float | None = None) -> Iterator[J]:
     """Yield each job as soon as it ends, whether or not it succeeded.
 
     Args:
@@ -482,7 +477,7 @@ class _Completion:
             host = self._future._job_host  # noqa: SLF001 - this is a part of the future
             with peeking():
                 view = host.job(self.name, since=VERSION_NEVER, wait_s=wait_s, patience_s=timeout_s)
-        except (NoCluster, Unavailable):
+        except NoCluster, Unavailable:
             return None
         except PeerdiscoError:
             return True

@@ -5,8 +5,6 @@ files are in a temporary folder. Tags and stored files are read from the cluster
 only if the job needs it.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import shutil
@@ -76,7 +74,7 @@ TASKS_MIN = 2
 """The minimum number of map and reduce tasks, so that code that assumes one task fails here too."""
 OWN_LIBRARIES = "{} runs tasks with the libraries of this program, not with the job's packages"
 
-Outputs = dict[tuple[int, int], list[Input]]
+type Outputs = dict[tuple[int, int], list[Input]]
 """The outputs of a stage, by task number and label."""
 
 

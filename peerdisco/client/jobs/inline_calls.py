@@ -1,7 +1,5 @@
 """Enforces call limits, such as rate limits, for tasks that run in the client's process."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -5,8 +5,6 @@ a tag of the cluster, or a pattern such as `logs/*.gz`. `file://` names files th
 A list contains the replicas of one input.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import sys
@@ -71,11 +69,11 @@ HINT_SIMILARITY, TYPO_SIMILARITY = 0.6, 0.7
 
 UNCUT = Cut()
 
-Location = Path | tuple[str, ...]
+type Location = Path | tuple[str, ...]
 """The path of a local file, or the replica URLs of a remote input."""
-OnProtectedTag = Callable[[str], object]
+type OnProtectedTag = Callable[[str], object]
 """A callback that receives the name of each input tag that is read with a token."""
-OnTableFile = Callable[[str], object]
+type OnTableFile = Callable[[str], object]
 """A callback that receives the path or URL of each file found in a table's folder."""
 
 

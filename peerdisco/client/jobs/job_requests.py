@@ -6,8 +6,6 @@ Job packs cannot be compared directly, because pickles contain paths and random 
 the same fingerprints as the cache.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import functools
 import hashlib
@@ -135,7 +133,7 @@ def describe_disco_pack(data: bytes) -> Parts:
 
     try:
         contents = repr((parse_disco(data)._replace(home=b""), _unzip_worker(data))).encode()
-    except (ValueError, BadZipFile):  # The cluster says what is wrong with the pack.
+    except ValueError, BadZipFile:  # The cluster says what is wrong with the pack.
         contents = data
     return {"the ready-made job pack": f"hash {hashlib.sha256(contents).hexdigest():.20}"}
 

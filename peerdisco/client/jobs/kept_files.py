@@ -4,8 +4,6 @@
 which all have the same *origin*. Each of them replaces or continues the files of the earlier ones.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import stat
@@ -21,7 +19,7 @@ from peerdisco.client.opening import open_url
 from peerdisco.spec.reports.run_logs import FILES_MAGIC, IS_CONTINUED
 from peerdisco_common.local_paths import is_windows
 
-_Versions = dict[str, dict[str, Path]]
+type _Versions = dict[str, dict[str, Path]]
 """The local path of each file, by the file's name and by its origin."""
 
 

@@ -1,7 +1,5 @@
 """Warns the user when a job keeps running, and may cost money, after the program stops waiting."""
 
-from __future__ import annotations
-
 import atexit
 import sys
 from collections import deque

@@ -1,7 +1,5 @@
 """Builds links from a notebook to a job's page in the web UI."""
 
-from __future__ import annotations
-
 from urllib.parse import quote
 
 from peerdisco.client.cluster import Cluster

@@ -5,8 +5,6 @@ committed parts when such an output is read as an input. See
 `peerdisco/spec/writing/written_output.py` for the file layout.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections import Counter
@@ -14,7 +12,7 @@ from collections.abc import Callable, Container, Iterable, Sequence
 from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote, unquote
 
 from peerdisco.client.cluster import Cluster
@@ -59,8 +57,6 @@ from peerdisco_common.local_paths import with_slashes
 from peerdisco_common.plural import plural
 from peerdisco_common.rest.file_names import file_name
 from peerdisco_common.urls import FILE, file_path, has_scheme, is_foreign, split_chain, tag_name
-
-L = TypeVar("L", bound=Path | tuple[str, ...])
 
 _STAGED = re.compile(rf"(?<![^/]){TEMPORARY}/[0-9a-f]{{8}}/[^/]+\Z")
 _RECORD = re.compile(rf"(?<![^/]){WRITES}/[0-9a-f]{{8}}-[0-9a-f]{{16}}\Z")
@@ -396,7 +392,7 @@ def _find_uncommitted(names: Iterable[str]) -> set[str]:
     return dropped
 
 
-def only_committed(inputs: Sequence[L], named: Container[L]) -> list[L]:
+def only_committed[L: Path | tuple[str, ...]](inputs: Sequence[L], named: Container[L]) -> list[L]:
     """Remove the files that a job has not committed from a list of inputs.
 
     This applies to the files in a job's output folder. Raises BadInput if the folder is incomplete

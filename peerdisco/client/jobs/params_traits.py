@@ -3,8 +3,6 @@
 A change matters only if a reused stage reads the changed member, both before and after the change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from types import FunctionType, SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Error messages for a job that was given by its plain name, without the `@` suffix."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Merges the profiles of a job's tasks into one `pstats.Stats` object."""
 
-from __future__ import annotations
-
 import pstats
 from collections.abc import Iterable
 from typing import Any

@@ -6,8 +6,6 @@ in items, because its tasks are created while it runs and their number does not 
 left.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import re
@@ -65,7 +63,7 @@ class Display:
         self.stop(erase=True)
 
 
-Show = bool | str | Display | None
+type Show = bool | str | Display | None
 """The `show` argument, which selects a progress display.
 
 False shows nothing, True shows bars or lines, "nocolor" shows lines, and "json" prints JSON. None

@@ -1,7 +1,5 @@
 """The progress display of a dataset action at an interactive prompt or in a notebook."""
 
-from __future__ import annotations
-
 import sys
 import time
 from contextlib import suppress

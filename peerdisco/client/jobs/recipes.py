@@ -6,8 +6,6 @@ but never a wrong result. The coordinator adds each task's inputs to the key
 (`node/coordination/state/task_keys.py`), and `program/fingerprint.py` hashes the values.
 """
 
-from __future__ import annotations
-
 import io
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """`Records`: the results of a job, to iterate over, to convert to a table, or to save."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import suppress
 from itertools import chain, islice, repeat
@@ -25,7 +23,7 @@ FETCHED_RECORDS = 1024
 """The number of records that `async for` reads at a time, in a thread."""
 COLUMNS = ("key", "value")
 
-Parts = Callable[[Reader | None], Iterator[Iterator[Any]]]
+type Parts = Callable[[Reader | None], Iterator[Iterator[Any]]]
 """A function that starts reading a job's results, and yields one iterator per partition."""
 
 

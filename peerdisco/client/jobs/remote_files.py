@@ -4,8 +4,6 @@ Other folders are rejected. Nodes open the files (`worker/inputs/remote_inputs.p
 reject folders, which this module misses if the client lacks the library or the credentials.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from glob import has_magic

@@ -4,8 +4,6 @@ The file is written to a temporary directory, and replaces the target only when 
 writers are in `dataflow/writing/`, and tasks use them too.
 """
 
-from __future__ import annotations
-
 import bz2
 import gzip
 import lzma

@@ -4,8 +4,6 @@ The client lists the files, so it must see them under the same paths as the node
 single file needs no listing, and that file may exist only on the nodes.
 """
 
-from __future__ import annotations
-
 import glob
 import os
 import re

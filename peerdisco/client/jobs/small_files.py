@@ -1,7 +1,5 @@
 """Chooses how many small files each task reads. See `spec/inputs/file_groups.py`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
@@ -38,7 +36,7 @@ CACHED_LENGTH = 16
 TASKS_PER_SLOT = 2
 """Groups differ in length, so each slot gets several of them."""
 
-Sizes = list[tuple[str, int | None]]
+type Sizes = list[tuple[str, int | None]]
 
 
 def measure_files(cluster: Cluster, pushed: PackInputs, *, is_parallel: bool = False) -> Sizes:

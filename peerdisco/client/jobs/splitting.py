@@ -3,8 +3,6 @@
 A file that this machine cannot read in ranges stays one task, which reports what is wrong with it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress

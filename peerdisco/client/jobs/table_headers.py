@@ -4,8 +4,6 @@ Only the first part has the header. Code that skips the first line of its input 
 every other part. The header is a guess, so it decides only how many tasks read the file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Next: `peerdisco/spec/writing/output_guards.py`, whose rules the job's commit applies too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from typing import Any
@@ -38,7 +36,7 @@ def check_guard(cluster: Cluster, target: WriteTarget, guard: str, *, is_partiti
     """Raise Refusal if it is already certain that the commit would refuse a write."""
     try:
         paths = parts_in(cluster, target)
-    except (BadInput, BadJob):  # Perhaps only the nodes can list the folder.
+    except BadInput, BadJob:  # Perhaps only the nodes can list the folder.
         return
     if paths:
         new = None if is_partitioned else ()

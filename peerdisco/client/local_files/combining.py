@@ -4,8 +4,6 @@ A combined blob is a header, followed by the contents that the files would have 
 needs no index, because the job's spec lists the `Slice` of each file.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import stat

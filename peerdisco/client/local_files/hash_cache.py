@@ -5,8 +5,6 @@ database in the user's cache folder. If that database is unwritable, busy or dam
 merely hashed again.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import sqlite3
@@ -73,9 +71,9 @@ def _run_transaction(work: Callable[[sqlite3.Connection], None]) -> None:
             database.execute("CREATE TABLE IF NOT EXISTS entries (key UNIQUE, value, checksum)")
             database.execute("BEGIN")
             work(database)
-    except (OSError, sqlite3.OperationalError):
+    except OSError, sqlite3.OperationalError:
         return
-    except (sqlite3.DatabaseError, UnicodeDecodeError):  # SQLite's error may quote damaged bytes.
+    except sqlite3.DatabaseError, UnicodeDecodeError:  # SQLite's error may quote damaged bytes.
         with suppress(OSError):
             path.unlink()
 

@@ -4,8 +4,6 @@ A hash is remembered under the file's version, which includes its change time (c
 restore a modification time, but not a change time.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import platform

@@ -4,8 +4,6 @@ Each file's URL names its version, and a task fails if it reads from any other v
 thus read the same contents, and a job that has read a change never commits its output.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import time

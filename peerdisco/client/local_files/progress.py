@@ -1,7 +1,5 @@
 """Shows the progress of a long upload, and tells the user how to avoid the upload."""
 
-from __future__ import annotations
-
 import math
 import sys
 import threading

@@ -4,8 +4,6 @@ A resolution stays valid as long as the request, the settings of uv and pip, and
 that it depends on are unchanged. Deleting the folder makes all programs resolve again.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import os

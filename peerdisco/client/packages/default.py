@@ -1,7 +1,5 @@
 """The setting `packages`, which applies to jobs that are submitted without that option."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 

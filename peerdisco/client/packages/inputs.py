@@ -4,8 +4,6 @@ That command does not read lock files, and it ignores hashes, a script's indexes
 Python version. This module makes up for those gaps.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import platform
@@ -339,5 +337,5 @@ def _installed_from(name: str) -> str:
         if vcs := origin.get("vcs_info"):
             origin |= {"type": vcs["vcs"], "commit-id": vcs["commit_id"]}
         return _format_requirement({"name": name, "vcs" if vcs else "archive": origin}, "")
-    except (metadata.PackageNotFoundError, ValueError, KeyError):
+    except metadata.PackageNotFoundError, ValueError, KeyError:
         return ""

@@ -1,7 +1,5 @@
 """Compares the packages of a job with the packages installed for this program."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

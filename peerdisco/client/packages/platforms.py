@@ -1,7 +1,5 @@
 """Converts the platforms that nodes announce to uv options and PEP 508 markers."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -4,8 +4,6 @@ Such modules must not be sent with the job. Otherwise, a working copy, or just a
 same name, would hide the package.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator, Sequence

@@ -5,8 +5,6 @@ lock keeps the versions. It needs nothing but the stored job pack and its wheels
 requests that nodes of the last release answer too.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import tempfile

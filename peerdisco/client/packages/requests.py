@@ -1,7 +1,5 @@
 """Parses the `packages` option into a `Request`, without running any external tool."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

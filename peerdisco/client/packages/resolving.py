@@ -3,8 +3,6 @@
 The lock contains only the hashes of files for those platforms, which keeps the job pack small.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 import tomllib
@@ -29,7 +27,7 @@ from peerdisco.client.packages.wheels import Pin, Wheels, describe_wheel
 from peerdisco.messages import Environment
 from peerdisco.program.minimum_versions import WORKERS_NEED
 
-_Packages = list[dict[str, Any]]
+type _Packages = list[dict[str, Any]]
 
 
 def resolve_request(request: Request, announced: Sequence[str]) -> Resolution:

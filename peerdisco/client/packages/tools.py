@@ -1,7 +1,5 @@
 """Runs uv, git and downloads for a package request, without leaking the request's credentials."""
 
-from __future__ import annotations
-
 import base64
 import netrc
 import os

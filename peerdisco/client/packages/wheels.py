@@ -4,8 +4,6 @@ Nodes are expected to download anything that this machine's configured indexes p
 sent with the job if only the request names its source: a path, URL, repository or index.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """`Advisor`: warns about calls of `once` that lose an item or a file when a run restarts."""
 
-from __future__ import annotations
-
 import inspect
 import os
 import traceback

@@ -1,7 +1,5 @@
 """Collects a program's source, its own modules and its data files, without running any of them."""
 
-from __future__ import annotations
-
 import ast
 import os
 import stat

@@ -4,8 +4,6 @@ Every append is a compare-and-set on the tag's version. A new attempt begins by 
 number, so the next append of any earlier attempt fails.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

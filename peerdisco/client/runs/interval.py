@@ -1,7 +1,5 @@
 """The logical time of a run, and the interval of time whose data the run processes."""
 
-from __future__ import annotations
-
 import functools
 import os
 from datetime import UTC, datetime, tzinfo

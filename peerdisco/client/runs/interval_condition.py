@@ -9,8 +9,6 @@ Datasets look for that term to check the column's type (`dataset/sql/time_compar
 protect a table's history from an interval without a start (`dataset/writes/first_load.py`).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from datetime import UTC, datetime, timedelta, tzinfo
 
@@ -39,7 +37,7 @@ def _load_zone(zone: str | tzinfo | None) -> tzinfo:
         return zone or UTC
     try:
         return ZoneInfo(zone)
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         raise ValueError(
             f"unknown time zone {zone!r:.100}: pass a name such as zone='Europe/Berlin'. If the "
             "name is right, install the package tzdata"

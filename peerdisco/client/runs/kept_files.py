@@ -4,8 +4,6 @@ The files are one archive (`peerdisco/worker/left_files.py`), which the tag `run
 lists. Nodes refuse that tag to read-only tokens.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Iterable

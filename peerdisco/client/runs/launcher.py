@@ -4,8 +4,6 @@ The job packs of schedules are stored for years and refer to `launch` and `Inter
 both names must remain importable.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -3,8 +3,6 @@
 Such a program often does not fail: `glob` finds nothing, and `configparser` uses its fallbacks.
 """
 
-from __future__ import annotations
-
 import ast
 import glob
 import os

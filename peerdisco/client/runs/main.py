@@ -1,7 +1,5 @@
 """Runs a program as `python PROGRAM` or `python -m MODULE` would, with its journal installed."""
 
-from __future__ import annotations
-
 import atexit
 import functools
 import os

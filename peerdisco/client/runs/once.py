@@ -1,17 +1,11 @@
 """`peerdisco.once`: calls a function whose result a restarted program receives from its journal."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import ParamSpec, TypeVar
 
 from peerdisco.client.steps.current import Steps
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-def once(function: Callable[P, T], /, *arguments: P.args, **keywords: P.kwargs) -> T:
+def once[**P, T](function: Callable[P, T], /, *arguments: P.args, **keywords: P.kwargs) -> T:
     """Call a function, and record its result so that a restarted run does not call it again.
 
     Use this function in a program that you start with `peerdisco run` or a schedule, for clocks,

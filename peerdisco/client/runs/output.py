@@ -3,8 +3,6 @@
 Lines that the program prints again after a restart are stored only once.
 """
 
-from __future__ import annotations
-
 import time
 from itertools import groupby
 

@@ -1,7 +1,5 @@
 """`ProgramProcess`: the child process that executes the program of a run."""
 
-from __future__ import annotations
-
 import os
 import selectors
 import signal

@@ -1,7 +1,5 @@
 """Lists the files of a project folder that are sent with a run. The rules are those of Git."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,7 +15,7 @@ NEVER_SENT = GitIgnoreSpec.from_lines(
     [".git", ".env", ".env.*", ".envrc", "__pycache__/", FETCHED_FOLDER]
 )
 
-_Rules = tuple[tuple[Path, GitIgnoreSpec], ...]
+type _Rules = tuple[tuple[Path, GitIgnoreSpec], ...]
 """Patterns, each with the folder that they are relative to. Later ones take precedence."""
 
 

@@ -1,7 +1,5 @@
 """Serializes the outcome of a `peerdisco.once` call for a run's journal, and reads it back."""
 
-from __future__ import annotations
-
 import hashlib
 import pickle
 import random

@@ -12,8 +12,6 @@ is running, because that job has finished by now. Each read therefore records th
 its thread had seen end, so that it never receives a value from the time when that job was running.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Iterable
 

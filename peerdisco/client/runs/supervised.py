@@ -3,11 +3,9 @@
 The program waits for the reply to each report, so a fault strikes exactly at that step.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from peerdisco import jobpack
 from peerdisco.client.resolve import VARIABLE
@@ -17,8 +15,6 @@ from peerdisco.client.simulating import Event, EventKind, report
 from peerdisco.client.steps.current import Attempt, Parts
 from peerdisco.spec.writing.written_output import shown
 from peerdisco_common.addresses import format_address
-
-T = TypeVar("T")
 
 
 class SupervisedJournal(Journal):
@@ -33,7 +29,7 @@ class SupervisedJournal(Journal):
         own, *others = self._log.cluster.session.addresses
         os.environ[VARIABLE] = ",".join(map(format_address, (*others, own)))
 
-    def send_pack(self, pack: bytes, send: Callable[[], T]) -> T:
+    def send_pack[T](self, pack: bytes, send: Callable[[], T]) -> T:
         spec = jobpack.parse(pack, python=None).spec
         table = shown(spec.output) or (spec.output_change and spec.output_change.database_table)
         if table:
@@ -49,14 +45,14 @@ class SupervisedJournal(Journal):
     def note_saved(self, target: str) -> None:
         self._pause_after(f"write {shown(target)}")
 
-    def change_tag(
+    def change_tag[T](
         self, action: str, tag: str, describe: Callable[[], Parts], perform: Callable[[str], T]
     ) -> T:
         result = super().change_tag(action, tag, describe, perform)
         self._pause_after(action)
         return result
 
-    def call_once(
+    def call_once[T](
         self, function: Callable[..., T], arguments: Sequence[Any], keywords: Mapping[str, Any]
     ) -> T:
         result = super().call_once(function, arguments, keywords)

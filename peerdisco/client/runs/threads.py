@@ -5,8 +5,6 @@ the error or fails. In a thread, neither has to happen: Python only prints an un
 and a thread pool keeps the exception in a future that nobody may read.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor

@@ -5,8 +5,6 @@ therefore succeed too, unless the program has *excused* it: by cancelling it, by
 error, or by asking for errors as values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field

@@ -4,10 +4,7 @@ If the run fails, its schedule reads these markers to decide whether the next ru
 Next: `peerdisco/node/schedules/outcomes.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TypeVar
 
 from peerdisco.client.errors import Refused
 from peerdisco.client.steps.current import Steps, collect_child_markers, current_attempt
@@ -19,8 +16,6 @@ from peerdisco.spec.reports.run_logs import TableAppend
 from peerdisco.spec.table_changes import APPEND
 from peerdisco.spec.writing.written_output import shown
 from peerdisco_common.urls import tag_url
-
-T = TypeVar("T")
 
 _added_to: set[str] = set()
 """The tables to which this run has added. A restarted run notes them again."""
@@ -64,7 +59,7 @@ def announce_file(path: str) -> None:
         _announce(TableAppend(table, is_rewrite=True))
 
 
-def change_tag(tag: str, operation: str, send: Callable[[], T], *, is_append: bool) -> T:
+def change_tag[T](tag: str, operation: str, send: Callable[[], T], *, is_append: bool) -> T:
     """Record in the run's journal any append to a tag or rewrite of a tag, and then call `send`."""
     if not (is_append or is_rewrite(tag_url(tag))):
         return send()

@@ -6,8 +6,6 @@ Requests are compared by their hashes (`../jobs/job_requests.py`). Constants onl
 list may be incomplete.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import datetime as dt
 import functools

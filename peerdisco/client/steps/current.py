@@ -3,15 +3,13 @@
 Outside a run, the hooks only perform the step. `../runs/main.py` installs the journal of a run.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from pathlib import Path
-from typing import Any, ClassVar, Protocol, TypeVar
+from typing import Any, ClassVar, Protocol
 
 import msgspec
 
@@ -20,13 +18,11 @@ from peerdisco.spec.reports import run_logs
 from peerdisco_common.contexts import assigned
 from peerdisco_common.rest.jobs import JobView
 
-T = TypeVar("T")
-
 RUN_VARIABLE = "PEERDISCO_RUN"
 INTERVAL_FILE = ".peerdisco-interval"
 """Exists in a run's folder once any process of the run has called `run_interval`."""
 
-Parts = Mapping[str, str]
+type Parts = Mapping[str, str]
 """The named parts of a request. A restarted program must make a request with equal parts."""
 
 
@@ -199,7 +195,7 @@ class Steps:
         """
         return False
 
-    def read(self, action: str, describe: Callable[[], Parts], perform: Callable[[], T]) -> T:
+    def read[T](self, action: str, describe: Callable[[], Parts], perform: Callable[[], T]) -> T:
         """Execute a read-only operation by calling `perform`, and return the result.
 
         This is meant for reads whose result may differ when they are repeated.
@@ -207,7 +203,7 @@ class Steps:
         del action, describe
         return perform()
 
-    def change_tag(
+    def change_tag[T](
         self, action: str, tag: str, describe: Callable[[], Parts], perform: Callable[[str], T]
     ) -> T:
         """Change a tag by calling `perform`, and return the result.
@@ -242,7 +238,7 @@ class Steps:
         _refuse_in_child_process("submit a job")
         return perform()
 
-    def call_once(
+    def call_once[T](
         self, function: Callable[..., T], arguments: Sequence[Any], keywords: Mapping[str, Any]
     ) -> T:
         """Call a function for `peerdisco.once`."""
@@ -252,7 +248,7 @@ class Steps:
     def refuse_in_once(self, action: str) -> None:
         """Raise PeerdiscoError if the caller runs in a function that was passed to `once`."""
 
-    def send_pack(self, pack: bytes, send: Callable[[], T]) -> T:
+    def send_pack[T](self, pack: bytes, send: Callable[[], T]) -> T:
         """Send a job pack to the cluster."""
         del pack
         return send()
@@ -288,7 +284,7 @@ class Steps:
 Steps.current = Steps()
 
 
-def read_recorded(action: str, subject: object, perform: Callable[[], T]) -> T:
+def read_recorded[T](action: str, subject: object, perform: Callable[[], T]) -> T:
     """Call `perform` and record the result, so that a restarted run receives the same result.
 
     The `repr` of `subject` identifies the read. Outside a run, nothing is recorded.

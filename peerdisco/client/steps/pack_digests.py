@@ -4,8 +4,6 @@ A run can restart on a later release, whose messages have more fields. The diges
 out every field that has its default value.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 from msgspec import Struct

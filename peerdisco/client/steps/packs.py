@@ -3,8 +3,6 @@
 The submission of a ready-made pack is also recorded as a step in the run's journal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec.structs import replace

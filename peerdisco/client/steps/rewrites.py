@@ -6,8 +6,6 @@ twice. Looking for a missing table is a read too, because the next run would fin
 Next: `appends.py`, which announces rewrites like appends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import AbstractContextManager
 from contextvars import ContextVar

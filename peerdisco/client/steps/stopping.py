@@ -7,8 +7,6 @@ may install its own handler for SIGTERM. Whoever creates the file sends that sig
 unless the signal has already arrived from elsewhere.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable

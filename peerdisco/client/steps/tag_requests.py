@@ -1,11 +1,9 @@
 """Records a run's REST requests about tags as steps in the run's journal."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import unquote
 
 import msgspec
@@ -20,14 +18,12 @@ from peerdisco.spec.reports.run_logs import RUN_HEADER
 from peerdisco_common.rest.messages import OPERATION_HEADER, Append, TokenValue
 from peerdisco_common.urls import BLOB, INPUT_TAG, RUN_TAG, TAG
 
-T = TypeVar("T")
-
 SHOWN_CHARACTERS_MAX = 120
 _TAG_PATH = re.compile(r"/api/v1/tags(?:/(?P<tag>[^/?]+))?(?P<detail>.*)", re.DOTALL)
 _VERBS = {"GET": "read", "POST": "append to", "PUT": "replace", "DELETE": "delete"}
 
 
-def send_for_run(
+def send_for_run[T](
     attempt: Attempt,
     method: str,
     path: str,

@@ -1,11 +1,9 @@
 """Transfers small blobs in batches, because a request costs more than storing a small blob."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
-from typing import Any, BinaryIO, TypeVar
+from typing import Any, BinaryIO
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import Refused, Unavailable
@@ -18,15 +16,13 @@ from peerdisco_common.rest.messages import (
 )
 from peerdisco_common.urls import BLOB, blob_id, is_blob_id
 
-T = TypeVar("T")
-
 BLOBS_MIN = 8
 """Fewer blobs are transferred one by one, in parallel."""
 UPLOAD_BYTES_MAX = 1 << 20
 """The limit on the contents of one upload, all of which are sent again after a failure."""
 
 
-def plan_uploads(sizes: Mapping[T, int]) -> list[list[T]]:
+def plan_uploads[T](sizes: Mapping[T, int]) -> list[list[T]]:
     """Divide blobs among requests. A large blob has its own request."""
     batches: list[list[T]] = [[]]
     batch_bytes = 0
@@ -55,7 +51,7 @@ def put_batch(
     return cluster.put_blobs(contents, **options)
 
 
-def read_ahead(
+def read_ahead[T](
     cluster: Cluster, items: Iterable[T], url_of: Callable[[T], str]
 ) -> Iterator[tuple[T, bytes | None]]:
     """Yield each item with the contents of its URL, if that is a small blob, or else with None.
@@ -68,7 +64,7 @@ def read_ahead(
         yield from zip(batch, map(contents.get, ids), strict=True)
 
 
-def _take_batches(items: Iterator[T]) -> Iterator[list[T]]:
+def _take_batches[T](items: Iterator[T]) -> Iterator[list[T]]:
     """Yield the items in lists. If the iterator fails, its earlier items are yielded first."""
     while True:
         batch: list[T] = []

@@ -4,8 +4,6 @@ An item is a block of whole lines of text, a block of whole CSV rows, or a recor
 Text is converted to UTF-8, and a missing final newline is added.
 """
 
-from __future__ import annotations
-
 import io
 import pickle
 import re
@@ -42,15 +40,15 @@ from peerdisco_common.plural import plural
 
 RECORD_BYTES_MAX = FRAME_BYTES_MAX - FRAME_BYTES
 
-Reader = Callable[..., Iterable[Any]]
+type Reader = Callable[..., Iterable[Any]]
 """A function that yields the records of a file, like a `map_reader`.
 
 It receives a binary file, the file's size (0 if unknown), its name, and optionally None for params.
 """
 
-MakeWriter = Callable[[BinaryIO, int], Writer]
+type MakeWriter = Callable[[BinaryIO, int], Writer]
 """A function that starts a chunk, given the chunk's file and the number of earlier chunks."""
-Contents = tuple[Iterator[Any], MakeWriter]
+type Contents = tuple[Iterator[Any], MakeWriter]
 """The indivisible items of an input, and the function that creates a writer for each chunk."""
 
 TEXT_READERS: dict[str, dict[str, Any]] = {

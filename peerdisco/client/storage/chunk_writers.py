@@ -8,8 +8,6 @@
 Jobs, `cat` and chunking itself recognise them by their first bytes (`dataflow/formats.py`).
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable
 from typing import Any, BinaryIO, Protocol

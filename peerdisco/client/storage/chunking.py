@@ -5,8 +5,6 @@ kept in a limited number of temporary files, so memory use does not depend on th
 inputs. `chunk_contents.py` decides what goes into a chunk.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 import threading
@@ -52,7 +50,7 @@ CHUNKS_ON_DISK_MAX = 8
 STOP_CHECK_S = 0.5
 _END = object()
 
-Put = Callable[[Callable[[], BinaryIO]], BlobView]
+type Put = Callable[[Callable[[], BinaryIO]], BlobView]
 """A function that stores a blob, given a function that opens the content for each attempt."""
 
 
@@ -179,7 +177,7 @@ def _number_chunks(stored: Sequence[tuple[BlobView, int]], unit: str) -> list[Ch
     ]
 
 
-_Puts = list[tuple["Future[BlobView]", int]]
+type _Puts = list[tuple["Future[BlobView]", int]]
 """The pending uploads of chunks, each with the chunk's number of lines or records."""
 
 

@@ -4,8 +4,6 @@ Only the bytes around each split point are read. The pieces are streamed from th
 uploaded, and again if another node has to be tried. `chunking.py` handles all other kinds of input.
 """
 
-from __future__ import annotations
-
 import io
 import os
 from collections.abc import Callable, Iterator

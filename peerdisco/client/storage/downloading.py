@@ -4,8 +4,6 @@ Anyone who can write to a tag controls its file names, so the names are sanitize
 checked before anything is written. A file gets its final name only when it is complete.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import secrets

@@ -1,7 +1,5 @@
 """Converts the `files` argument of `DDFS.push`, `chunk` and `save` into upload sources."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from typing import cast

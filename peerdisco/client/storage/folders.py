@@ -4,8 +4,6 @@ Other folders are rejected, because only the user knows which of their files to 
 `spec/writing/table_folders.py`.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator
 from functools import partial

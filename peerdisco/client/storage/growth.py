@@ -1,7 +1,5 @@
 """Compares two stored versions of a file, to find out whether the file has only grown."""
 
-from __future__ import annotations
-
 import enum
 import gzip
 import zlib
@@ -17,7 +15,7 @@ from peerdisco_common.rest.file_names import OPEN_END, file_name, is_file
 
 BLOCK_BYTES = 1 << 20
 
-Entries = Sequence[Sequence[str]]
+type Entries = Sequence[Sequence[str]]
 
 
 class Change(enum.Enum):
@@ -51,7 +49,7 @@ def compare(cluster: Cluster, old: Entries, new: Entries) -> Change:
                     return Change.OTHER
                 unread = unread[len(block) :]
             return Change.GROWN if unread or next(new_blocks, b"") else Change.NONE
-        except (NoText, gzip.BadGzipFile, zlib.error, EOFError):
+        except NoText, gzip.BadGzipFile, zlib.error, EOFError:
             return Change.OTHER
 
 

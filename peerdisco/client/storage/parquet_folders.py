@@ -1,7 +1,5 @@
 """Lists tags that contain only Parquet files, which `filesystem.py` presents as folders."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

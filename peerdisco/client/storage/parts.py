@@ -5,8 +5,6 @@ pushed files are read unchanged. The CSV parts of a job's output share one heade
 never change, so they are cached.
 """
 
-from __future__ import annotations
-
 import io
 from bisect import bisect_right
 from collections import OrderedDict

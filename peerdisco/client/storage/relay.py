@@ -5,8 +5,6 @@ its token, and would not fail over if the node died. Each URL starts with a rand
 keeps out other users of this machine and expires when this process exits.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import secrets

@@ -1,7 +1,5 @@
 """The sources of uploads: paths, URLs and open files."""
 
-from __future__ import annotations
-
 import errno
 import io
 import os
@@ -28,7 +26,7 @@ FILES_AT_ONCE = 100
 
 File = str | Path | IO[bytes]
 """A file to upload: a path, a URL, or an open binary file."""
-NamedFile = tuple[File, str]
+type NamedFile = tuple[File, str]
 """A file and a name for its blob."""
 
 

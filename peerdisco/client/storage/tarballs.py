@@ -1,7 +1,5 @@
 """Extracts the files of a tar archive into temporary files, for `DDFS.tarblobs`."""
 
-from __future__ import annotations
-
 import gzip
 import tarfile
 from collections.abc import Iterator

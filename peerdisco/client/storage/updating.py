@@ -5,8 +5,6 @@ version if it has only grown. Any other change is refused, because the name may 
 another file, as after the rotation of a log.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections import defaultdict

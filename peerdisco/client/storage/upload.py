@@ -1,7 +1,5 @@
 """Uploads pieces of files as blobs, several in parallel; the results keep their order."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from functools import partial

@@ -4,8 +4,6 @@ Each input is therefore validated, split and read by the same rules as in an ord
 `jobs/planning.py` combines the plans, and `worker/inputs/named_inputs.py` is the worker's side.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
 from pathlib import Path

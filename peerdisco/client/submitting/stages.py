@@ -1,7 +1,5 @@
 """Defines `Stage`, one step of a pipeline, and converts pipelines to their form in a job pack."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from inspect import getattr_static, isgeneratorfunction
@@ -130,15 +128,15 @@ class Stage:
             self._spec = _spec
 
 
-Pipeline = Sequence[tuple[str, Stage] | tuple[str, Stage, bool]]
+type Pipeline = Sequence[tuple[str, Stage] | tuple[str, Stage, bool]]
 """A list of (grouping, stage) or (grouping, stage, concurrent).
 
 The grouping turns the previous stage's outputs into tasks; concurrent tasks start early.
 """
 
-StageFunctions = dict[str, dict[str, Any]]
+type StageFunctions = dict[str, dict[str, Any]]
 """The functions and settings of each stage by name."""
-Described = dict[tuple[int, int], tuple[StageSpec, dict[str, Any]]]
+type Described = dict[tuple[int, int], tuple[StageSpec, dict[str, Any]]]
 """The spec and the functions of stages, by their position and the ID of their `Stage` object."""
 
 

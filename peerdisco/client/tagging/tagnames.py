@@ -3,8 +3,6 @@
 The third form is Disco's way to pass a token with a name. Such a URL is never sent to a node.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable
@@ -16,7 +14,7 @@ from peerdisco_common.urls import TAG, split_token, tag_name, tag_url
 TAG_NAME = re.compile(r"[\w@:-]+")
 READ_TOKEN_VARIABLE, WRITE_TOKEN_VARIABLE = "DDFS_READ_TOKEN", "DDFS_WRITE_TOKEN"
 
-TagLike = str | Iterable[str]
+type TagLike = str | Iterable[str]
 """A tag's name or URL, or a list of names and URLs from which the first valid one is used."""
 
 

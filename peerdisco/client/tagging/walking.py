@@ -4,8 +4,6 @@ A tag may refer to any tag, including itself, directly or indirectly. Each funct
 often it visits a tag. As in Disco, all tags in one tree are read with the same token.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 
@@ -16,7 +14,7 @@ from peerdisco.client.storage.entries import as_stored
 from peerdisco.client.tagging.tagnames import canonizetag, istag, parse_tag
 from peerdisco_common.urls import tag_name, tag_url
 
-Visit = tuple[tuple[str, ...], list[str], list[list[str]]]
+type Visit = tuple[tuple[str, ...], list[str], list[list[str]]]
 """A visited tag: its path from the root, the tags that it refers to, and its other entries."""
 
 

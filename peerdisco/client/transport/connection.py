@@ -5,8 +5,6 @@ compares it with the fingerprint in the client string. From then on, OpenSSL ver
 against that certificate. Nothing secret is sent before the comparison.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import io
@@ -44,7 +42,7 @@ SEND_BLOCK_BYTES = 1 << 20
 PEM_BYTES_MAX = 64 * 1024
 AUTHORIZATION = "Authorization"
 
-Body = bytes | Callable[[], AbstractContextManager[BinaryIO]]
+type Body = bytes | Callable[[], AbstractContextManager[BinaryIO]]
 """A request body: bytes, or a function that opens a seekable binary file for each attempt.
 
 That file must not raise OSError, which would be mistaken for a network error.

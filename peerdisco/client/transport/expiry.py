@@ -1,7 +1,5 @@
 """Warns before a client's token expires, and explains failures that time or clocks have caused."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from datetime import UTC, datetime

@@ -5,8 +5,6 @@ connections, on which it would read its parent's responses; locks, possibly held
 do not exist in the child; and the operation ids by which the cluster recognises retried changes.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import threading

@@ -8,8 +8,6 @@ The files contain no secret, and are not trusted: a client verifies every node a
 fingerprint before it sends a token. A client also works if the files are missing or unwritable.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import threading

@@ -6,8 +6,6 @@ gets no response either. Any transferred byte counts as a response, and fast req
 extra. This module contains the socket that waits, and `connection.py` contains the `HealthCheck`.
 """
 
-from __future__ import annotations
-
 import math
 import socket
 import ssl

@@ -5,8 +5,6 @@ the caller noticing. The same is true of a recomputed output, because its URL na
 the job has produced a different version, reading fails with an error.
 """
 
-from __future__ import annotations
-
 import errno
 import io
 import time

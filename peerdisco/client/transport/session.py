@@ -10,8 +10,6 @@ seconds (`liveness.py`). A faulty node sends the session to the other nodes, and
 none of them does.
 """
 
-from __future__ import annotations
-
 import functools
 import http.client
 import math
@@ -25,7 +23,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from http.client import HTTPResponse
 from types import NoneType
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
 import msgspec
@@ -76,7 +74,6 @@ from peerdisco_common.rest.messages import (
 if TYPE_CHECKING:
     import ssl
 
-T = TypeVar("T")
 
 RESPONSE_TIMEOUT_S = 30.0
 """Idle timeout of a response; it applies even if the node passes its health checks."""
@@ -171,7 +168,7 @@ class Session:
         """The ID of the cluster, or an empty string if no node has responded yet."""
         return self._cluster
 
-    def call(
+    def call[T](
         self,
         method: str,
         path: str,
@@ -229,7 +226,7 @@ class Session:
                 status, f"cannot decode the response; the node may run a newer version ({error})"
             ) from error
 
-    def fetch_listing(self, fetch: Callable[[], T], is_complete: Callable[[T], bool]) -> T:
+    def fetch_listing[T](self, fetch: Callable[[], T], is_complete: Callable[[T], bool]) -> T:
         """Return `fetch()`, and repeat it on a few other nodes while its result is incomplete."""
         listing = fetch()
         for address in self.addresses[1:LISTING_NODES_MAX]:

@@ -5,8 +5,6 @@ has arrived, and sends the rest. If the node is gone or has abandoned the upload
 again on the next node. `peerdisco.node.api.storage.uploads` is the server side.
 """
 
-from __future__ import annotations
-
 import io
 import secrets
 import threading
@@ -40,7 +38,7 @@ QUERY_WAIT_S_MAX = 120.0
 _BROKEN = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT)
 """The statuses of an interrupted upload: timed out, dropped, or at another offset."""
 
-Attempt = Callable[[NodeRequest], tuple[Connection, HTTPResponse]]
+type Attempt = Callable[[NodeRequest], tuple[Connection, HTTPResponse]]
 
 
 def send(attempt: Attempt, request: NodeRequest) -> tuple[Connection, HTTPResponse]:

@@ -1,7 +1,5 @@
 """Downloads `http(s)://` URLs in the client; nodes do the same in `runner/http.py`."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import re

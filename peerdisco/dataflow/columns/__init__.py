@@ -4,8 +4,6 @@ Tables are processed with pyarrow, which is not imported until a table appears. 
 `collect.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any

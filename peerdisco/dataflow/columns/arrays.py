@@ -4,8 +4,6 @@ Arrow infers an array's type from its first values and converts the others to th
 example, a datetime that follows a date would lose its time. This module rejects such mixtures.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 from collections.abc import Iterator, Sequence
 from decimal import Decimal

@@ -5,8 +5,6 @@ the unit of an epoch time, and let a decimal wrap around. These casts raise an e
 `conversion.py` applies them inside nested types.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import math
 import re

@@ -4,8 +4,6 @@ Arrow stores that list as the column's dictionary. When it concatenates columns,
 dictionaries in arrival order, so this module first gives the columns a common dictionary.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import pairwise
 from typing import Any

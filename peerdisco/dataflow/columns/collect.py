@@ -3,8 +3,6 @@
 `hashing.py` assigns rows to partitions, and `stored.py` encodes the parts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
@@ -37,7 +35,7 @@ TABLE_BYTES = 1 << 12
 SHAPES_MAX = 32
 """The most table schemas per name that are sent, without rows, to every label."""
 
-_Shape = tuple[Any, ...]
+type _Shape = tuple[Any, ...]
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,5 @@
 """`Columns`: a table that a function yields in place of (key, value) pairs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any

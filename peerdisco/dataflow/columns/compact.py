@@ -4,8 +4,6 @@ By default, Arrow copies dictionary-encoded strings into each row, and widens de
 which DuckDB then narrows again. `CompactFile` avoids both. The values are the same.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress

@@ -3,8 +3,6 @@
 `widening.py` chooses the types, and `casts.py` converts non-nested arrays.
 """
 
-from __future__ import annotations
-
 import ast
 import json
 from collections import defaultdict
@@ -258,7 +256,7 @@ def _parse_container(text: str) -> Any:
     except ValueError:
         try:
             value = ast.literal_eval(_Literals().visit(ast.parse(text.strip(), mode="eval")))
-        except (SyntaxError, ValueError, RecursionError, MemoryError):
+        except SyntaxError, ValueError, RecursionError, MemoryError:
             value = text
     if not isinstance(value, list | dict | None):
         raise TypeError("the value is neither a list nor a dictionary")

@@ -4,8 +4,6 @@ As in Hive, the files do not contain the partition columns. Each file's footer h
 schema of the whole table and the names of its partition columns.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode, b64encode
 from collections.abc import Sequence
@@ -95,7 +93,7 @@ def folder_values(name: str, schema: pa.Schema, partition_by: Sequence[str]) -> 
             kind = schema.field(column).type
             try:
                 values[column] = _value(spelled, kind)
-            except (ValueError, pa.ArrowException):
+            except ValueError, pa.ArrowException:
                 raise BadRow(
                     f"{name} is in the folder {folder}, whose value does not fit the partition "
                     f"column {column} of type {kind}"

@@ -3,8 +3,6 @@
 A footer is a Thrift struct in the compact protocol. Only its schema is decoded here.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager

@@ -5,8 +5,6 @@ renamed or replaced. This module records them on each field instead. pandas is i
 is needed.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator
 from contextlib import suppress

@@ -16,8 +16,6 @@ finalizer of MurmurHash3, and `step` the first of its two rounds. The partition 
 `(hash >> 32) * partitions >> 32`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ The values reach Python unchanged. Programs that do not know these types see the
 which are a JSON string and a map.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from decimal import Decimal

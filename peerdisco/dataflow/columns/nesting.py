@@ -1,7 +1,5 @@
 """Takes Arrow lists, structs and maps apart and rebuilds them, for recursive conversions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

@@ -5,8 +5,6 @@ The partition columns in the file's folder names are added to each batch.
 Of its file it reads the footer, and the wanted columns of the row groups in its split.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import accumulate, groupby

@@ -1,7 +1,5 @@
 """A subclass of pyarrow's `ParquetFile` that reads INT96 timestamps without overflow."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any, BinaryIO
 

@@ -4,8 +4,6 @@ Parts are much smaller than the memory limit requires, because grouping and join
 as fast if the hash tables fit in the CPU cache. Parts are encoded only if they are spilled.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from peerdisco.dataflow.columns.collect import TABLE_BYTES, RowTarget, TableCollector

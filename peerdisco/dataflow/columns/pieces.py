@@ -1,7 +1,5 @@
 """Cuts the partitions of a join's side into the pieces of `peerdisco/spec/shuffle/sides.py`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Any

@@ -4,8 +4,6 @@ After `set_index("id")`, ids such as 10, 11, 12 are stored only as a range in th
 get them as the last column, just as pandas stores any other index.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple

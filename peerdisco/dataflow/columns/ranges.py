@@ -4,8 +4,6 @@ The keys are a table whose columns are named by position, because tables that ar
 different names. The order is that of `tables.sorted_by`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any
 

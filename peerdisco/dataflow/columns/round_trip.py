@@ -4,8 +4,6 @@
 integers does not, because 7 would convert back to '7'.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pyarrow as pa

@@ -4,8 +4,6 @@ In a slice of a column of matrices, Arrow's own `take` and `filter` return the v
 or crash, because they misplace the offset of nested fixed-size lists (seen in PyArrow 27).
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pyarrow as pa

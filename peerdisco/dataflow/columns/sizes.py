@@ -4,8 +4,6 @@ Arrow allocates what a buffer claims to need, and pyarrow does not show these cl
 looked up here, by the numbers of the fields in `Message.fbs` of Arrow's format.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Any
 

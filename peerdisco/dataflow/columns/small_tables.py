@@ -5,8 +5,6 @@ takes longer than SQL needs for thousands of rows. The Arrow streams of tables w
 are therefore concatenated before they are decoded.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field

@@ -4,15 +4,13 @@
 files because of a footer, or lets DuckDB do so, must obtain the bounds from that function.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
-Bound = tuple[str, str, Any]
+type Bound = tuple[str, str, Any]
 """A column, an operator and a value."""
 AMONG = "among sorted keys"
 """An internal operator, whose value is an ascending list."""

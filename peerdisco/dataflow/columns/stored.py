@@ -6,8 +6,6 @@ So segments are joined by copying bytes, as those of pairs are, and a reader nee
 The names of the table and of its key columns are in the metadata of its schema.
 """
 
-from __future__ import annotations
-
 import json
 from copy import copy
 from functools import lru_cache

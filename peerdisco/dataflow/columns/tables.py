@@ -3,8 +3,6 @@
 Imported only where tables are used: it needs pyarrow.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from functools import reduce

@@ -1,7 +1,5 @@
 """Derives facts about column values from the statistics in a Parquet footer."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -4,8 +4,6 @@ A common type does not guarantee that every value fits, so `conversion.py` check
 `docs/reference/types.md` documents the rules.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import reduce
 from itertools import chain

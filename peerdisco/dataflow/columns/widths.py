@@ -4,8 +4,6 @@ A footer reports only encoded sizes, and a dictionary stores a repeated string o
 that may hide long strings in this way are sampled. Other columns cost no read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from itertools import accumulate
 from typing import Any, BinaryIO
@@ -98,7 +96,7 @@ def _sample_width(fd: BinaryIO, metadata: Any, group: int, leaf: int) -> int:
         )
         for batch in file.reader.iter_batches(rows, [group], [leaf], use_threads=False):
             return _measure_strings(batch[0])
-    except (ValueError, IndexError, OSError, pa.ArrowException):  # The reader will report damage.
+    except ValueError, IndexError, OSError, pa.ArrowException:  # The reader will report damage.
         pass
     return 0
 

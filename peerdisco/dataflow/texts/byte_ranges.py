@@ -9,8 +9,6 @@ that, but no row depends on this guess. The first range begins with a row, and t
 range ends inside quotes. So if all ranges were read without an error, every cut was between rows.
 """
 
-from __future__ import annotations
-
 import codecs
 import io
 import re

@@ -5,8 +5,6 @@ that is damaged, truncated or followed by anything but padding raises. Archives 
 unsupported methods are refused with a message that names the remedy.
 """
 
-from __future__ import annotations
-
 import bz2
 import copy
 import errno
@@ -57,7 +55,7 @@ _INPUT_BYTES = 1 << 15
 _TEXT = bytes({7, 8, 9, 10, 12, 13, 27} | set(range(32, 256)) - {127})
 _BYTE_ORDER_MARKS = (b"\xff\xfe", b"\xfe\xff", b"\x00\x00\xfe\xff")
 
-_Blocks = Callable[[BinaryIO], Iterator[bytes]]
+type _Blocks = Callable[[BinaryIO], Iterator[bytes]]
 """Reads the content of a file that is positioned at its start."""
 
 

@@ -8,8 +8,6 @@ one name in the header is quoted although it needs no quotes. Other programs rea
 usual. The writer is in `writing/exact_csv.py`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 

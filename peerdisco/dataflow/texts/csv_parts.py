@@ -4,8 +4,6 @@ A job knows the dialect from its reader, but `ddfs chunk` has to guess it. If a 
 row, `csv_reader` later finds an unclosed quote and fails.
 """
 
-from __future__ import annotations
-
 import io
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """Locates the rows in a block of CSV with NumPy, if its quotes leave no doubt."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

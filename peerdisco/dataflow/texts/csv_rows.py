@@ -4,8 +4,6 @@ Quoted fields may contain newlines, so a row is not a line. The standard library
 rows. Ambiguous input is an error whose message names the remedy.
 """
 
-from __future__ import annotations
-
 import csv
 import io
 import re
@@ -13,7 +11,7 @@ import warnings
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from itertools import chain, islice
-from typing import Any, BinaryIO, TypeVar
+from typing import Any, BinaryIO
 
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.formats import ReadOptions, identify_content
@@ -25,8 +23,7 @@ from peerdisco.dataflow.texts.lines import FRAME_BYTES_MAX, LinesFile
 from peerdisco.spec.running_task import RUNNING, RowWatcher
 from peerdisco.spec.writing.written_output import is_part
 
-Parser = TypeVar("Parser", bound="TableParser")
-Skip = int | tuple[str, ...]
+type Skip = int | tuple[str, ...]
 """The number of lines above the header, or the possible texts of the header's line."""
 
 DELIMITERS = ",;\t|"
@@ -110,7 +107,7 @@ def csv_reader(
     return Header(tuple(columns)) if any(columns) else None
 
 
-def opened_table(
+def opened_table[Parser: TableParser](
     make: Callable[[str, io.TextIOWrapper, bool | None], Parser],
     fd: BinaryIO,
     url: str,

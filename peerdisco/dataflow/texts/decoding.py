@@ -7,8 +7,6 @@ r"""Decodes bytes to lines, in the same way however a text arrives.
   printed, sorted and stored like any others. Readers get a warning about the first in each file.
 """
 
-from __future__ import annotations
-
 import codecs
 import io
 import re
@@ -24,7 +22,7 @@ from peerdisco.dataflow.texts.streams import (
     rewind,
 )
 
-Warn = Callable[[str], object]
+type Warn = Callable[[str], object]
 """Receives a warning for the user."""
 
 MARKS = {

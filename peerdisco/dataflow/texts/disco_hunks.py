@@ -5,8 +5,6 @@
 Nothing here unpickles, so a daemon may use it to serve a text to Disco's own client.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ A document is one array, or a series of objects that each take several lines. Un
 cannot be cut at line ends.
 """
 
-from __future__ import annotations
-
 import codecs
 import json
 import re
@@ -44,7 +42,7 @@ def is_document(start: bytes) -> bool:
     except json.JSONDecodeError as error:
         is_cut = len(start) >= START_BYTES and _may_continue(error)
         end = error.pos if is_cut else 0
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return "\n" in text[:end].rstrip()
 

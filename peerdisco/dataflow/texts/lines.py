@@ -13,8 +13,6 @@ The head distinguishes a chunk from a user's own `.zst` file, which `cat` leaves
 that are not lines use `record_stream.py`.
 """
 
-from __future__ import annotations
-
 import io
 import struct
 from bisect import bisect_left, bisect_right

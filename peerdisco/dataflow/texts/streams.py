@@ -1,7 +1,5 @@
 """Adapters for byte streams: blocks as a file, peeking at a file, and a file as blocks of lines."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, BinaryIO, cast

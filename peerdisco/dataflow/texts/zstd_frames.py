@@ -8,8 +8,6 @@ parsed here (RFC 8878, 3.1.1), and their blocks are decompressed one at a time.
 A `.warc.zst` file may begin with a skippable frame that holds the dictionary of the later frames.
 """
 
-from __future__ import annotations
-
 import io
 import struct
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 pyarrow does not check an array's buffers unless asked to, so each array is validated here.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pyarrow as pa

@@ -10,8 +10,6 @@ but it neither runs code that the data chooses nor has side effects.
 See also `unpickler.py`, which calls them.
 """
 
-from __future__ import annotations
-
 import array
 import collections
 import re

@@ -4,8 +4,6 @@ Zones are looked up by name among those that this machine has; their rules, whic
 are left out. See also `constructors.py`.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -4,8 +4,6 @@ Both show the contents of a value without the constructor calls of its `repr`: a
 numpy number is written with `str`, also inside collections.
 """
 
-from __future__ import annotations
-
 import json
 from array import array
 from collections import UserList, UserString, deque

@@ -4,14 +4,10 @@ A constructor often takes other arguments than it passes on, so calling it again
 change the message. The other side is `as_data` in `peerdisco/worker/failure.py`.
 """
 
-from __future__ import annotations
-
 from types import GetSetDescriptorType, MemberDescriptorType
-from typing import Any, TypeVar
+from typing import Any
 
 from peerdisco.dataflow.values.trust import loads_untrusted
-
-E = TypeVar("E", bound=BaseException)
 
 SLOTS = (GetSetDescriptorType, MemberDescriptorType)
 
@@ -34,7 +30,9 @@ def exception_in(data: bytes) -> Exception | None:
     return None
 
 
-def rebuilt(kind: type[E], arguments: tuple[Any, ...], attributes: dict[str, Any]) -> E:
+def rebuilt[E: BaseException](
+    kind: type[E], arguments: tuple[Any, ...], attributes: dict[str, Any]
+) -> E:
     """Build an exception without calling its constructor.
 
     Pickled results refer to this function by name.

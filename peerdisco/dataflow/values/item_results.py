@@ -7,8 +7,6 @@ which the submitting program knows it. The frame contains each full class once, 
 `peerdisco/worker/items/results.py` writes these frames.
 """
 
-from __future__ import annotations
-
 import io
 import pickle
 from collections.abc import Callable, Mapping
@@ -118,7 +116,7 @@ def _exception(raised: Raised, loads: Callable[[bytes], Any] | None) -> BaseExce
     line, trace, pickled, data = raised
     try:
         error = loads(pickled) if loads is not None and pickled else None
-    except (Exception, SystemExit):
+    except Exception, SystemExit:
         error = None
     if not isinstance(error, BaseException):
         error = exception_in(data)

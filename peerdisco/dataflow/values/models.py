@@ -1,7 +1,5 @@
 """Converts dataclasses, pydantic models and tensors to values that a table column can hold."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 from enum import Enum

@@ -5,8 +5,6 @@ rebuilt through the public API and only that one's state is applied, and the siz
 is checked. Object arrays are filled element by element. See also `constructors.py`.
 """
 
-from __future__ import annotations
-
 import re
 from math import prod
 from typing import Any

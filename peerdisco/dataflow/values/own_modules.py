@@ -3,8 +3,6 @@
 The nodes do not have these modules, so their definitions are sent with the job.
 """
 
-from __future__ import annotations
-
 import sys
 
 

@@ -6,8 +6,6 @@ public API, which validates its arguments, and the unpickled object takes over t
 twin. See also `constructors.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

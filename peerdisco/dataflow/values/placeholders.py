@@ -4,8 +4,6 @@ Commands print records whose classes only the job's program has; a placeholder s
 object's contents. See also `unpickler.py`, which creates them.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 

@@ -6,8 +6,6 @@ loaded, including `__main__`; nothing is imported for a pickle. None of their co
 sets and dictionaries call on their keys. See also `constructors.py`.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import sys
 from collections.abc import Sequence

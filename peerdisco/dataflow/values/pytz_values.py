@@ -3,8 +3,6 @@
 Zones are looked up among those that this machine has. See also `constructors.py`.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytz

@@ -1,7 +1,5 @@
 """Converts the tensors of PyTorch, JAX, CuPy and TensorFlow to NumPy, without importing them."""
 
-from __future__ import annotations
-
 import sys
 from functools import lru_cache
 from typing import Any

@@ -11,8 +11,6 @@ no lasting side effects, though it can waste memory. A pickle that names anythin
 `unpickler.py`.
 """
 
-from __future__ import annotations
-
 import io
 import pickle
 import sys

@@ -10,8 +10,6 @@ cloudpickle writes classes that a node could not import with all their code. The
 other classes, and their code is skipped: within a definition everything is a placeholder.
 """
 
-from __future__ import annotations
-
 import pickle
 import struct
 from collections import OrderedDict, defaultdict, deque

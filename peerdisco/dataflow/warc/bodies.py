@@ -4,8 +4,6 @@ Many crawlers store the decoded body under the original headers. A body that pla
 encoding is therefore kept as it is. One that has the encoding, but is damaged, is a bad record.
 """
 
-from __future__ import annotations
-
 import io
 import re
 import zlib
@@ -91,7 +89,7 @@ def _has_chunks(body: bytes) -> bool:
         return True
     try:  # Few servers omit the carriage return, so such a body must be flawless.
         deque(_join_chunks(body, is_strict=True), 0)
-    except (EOFError, CorruptRecords):
+    except EOFError, CorruptRecords:
         return False
     return True
 

@@ -4,8 +4,6 @@ warcio parses the headers. Its own iterator is not used, because it accepts trun
 wrong lengths without an error, refuses a file that was compressed as a whole, and has no limits.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import io
@@ -37,7 +35,7 @@ except ModuleNotFoundError as missing:
 HEADER_BYTES_MAX = 1 << 20
 """The limit on the header of a record or an HTTP message, and on the blank lines after a record."""
 
-Headers = dict[str, str]
+type Headers = dict[str, str]
 """Maps the lowercase names of header fields to their values."""
 
 _VERSION = re.compile(rb"WARC/\d+\.\d+\s*\n")
@@ -300,6 +298,6 @@ def _parse_date(text: str, warn: Callable[[str], None]) -> datetime | None:
         # WARC 1.1 also allows a year or a month alone.
         date = datetime.fromisoformat(text + {4: "-01-01", 7: "-01"}.get(len(text), ""))
         return date.astimezone(UTC) if date.tzinfo else date.replace(tzinfo=UTC)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         warn(_ODD_DATE)
         return None

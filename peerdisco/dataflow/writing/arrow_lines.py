@@ -5,8 +5,6 @@ same bytes. The text of any other value is null, which makes its whole line null
 then formats that row.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import Any
@@ -48,7 +46,7 @@ def format_lines(table: Any, form: str, *, quotes_lookalikes: bool) -> pa.Array:
         if form != "csv":
             return _join(_format_objects(names, columns), "\n")
         fields = [_format_csv(column, quotes_lookalikes, len(names) == 1) for column in columns]
-    except (_Unlisted, pa.ArrowException):  # This includes a line of more than 2 GiB.
+    except _Unlisted, pa.ArrowException:  # This includes a line of more than 2 GiB.
         return pa.nulls(len(table), pa.string())
     lines = _join(compute.binary_join_element_wise(*fields, ","), "\n")
     return _without(lines, compute.match_substring_regex(lines, f"^(,|{_SPACE})*$"))

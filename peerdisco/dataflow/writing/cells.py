@@ -3,8 +3,6 @@
 `texts.py` and `parquet.py` write the results.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import math
 from collections import deque

@@ -1,7 +1,5 @@
 """Writes re-readable records or tables (`Content`) to one text or Parquet file."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
 from typing import TYPE_CHECKING, Any, NamedTuple

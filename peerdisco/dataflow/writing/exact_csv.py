@@ -3,8 +3,6 @@
 It differs from the CSV of ordinary jobs only where a value would otherwise be misread.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import warnings

@@ -3,8 +3,6 @@
 Results may hold untrusted text, and a formula can send the rest of its sheet elsewhere.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

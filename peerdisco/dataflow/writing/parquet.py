@@ -6,8 +6,6 @@ nulls. The writer then begins another file, and its caller rewrites the earlier 
 A *shape* is a table without rows. Unlike a schema it has the categories of its columns.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, suppress

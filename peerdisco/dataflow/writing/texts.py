@@ -1,7 +1,5 @@
 """`TextWriter`: records and tables as lines of text, CSV or JSON, a chunk at a time."""
 
-from __future__ import annotations
-
 import csv
 import json
 import math
@@ -194,7 +192,7 @@ def _json_line(row: Sequence[Any], columns: Sequence[str]) -> str:
     fields = dict(zip(columns, row, strict=True))
     try:
         return _JSON.encode(fields) + "\n"
-    except (TypeError, ValueError):  # few records need the slower way
+    except TypeError, ValueError:  # few records need the slower way
         return _JSON.encode({name: _as_json(name, fields[name]) for name in fields}) + "\n"
 
 

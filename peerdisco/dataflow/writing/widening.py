@@ -3,8 +3,6 @@
 When integers are mixed with decimals, their actual digits determine the precision, not their type.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The address of a database: a URL without a password, or a secret that holds a URL."""
 
-from __future__ import annotations
-
 import os
 import re
 from dataclasses import dataclass
@@ -31,7 +29,7 @@ class Secret:
         return re.sub(r"\W|^(?=\d|PEERDISCO)", "_", self.name)
 
 
-Address = str | Secret
+type Address = str | Secret
 
 
 def secret(name: str) -> Secret:

@@ -3,8 +3,6 @@
 Job packs refer to `ArrowDriver` by name, so it must not be renamed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Reads the result of a statement through any DB-API driver, inferring types from the values."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from typing import Any
@@ -23,7 +21,7 @@ from peerdisco.dataset.tables.schemas import (
 )
 from peerdisco.errors import BadQuery
 
-Declared = Mapping[str, pa.DataType]
+type Declared = Mapping[str, pa.DataType]
 
 FIRST_BATCH_ROWS = 512
 BATCH_ROWS_MAX = 16_384

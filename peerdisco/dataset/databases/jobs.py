@@ -1,7 +1,5 @@
 """Submits the jobs whose single task talks to a database."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

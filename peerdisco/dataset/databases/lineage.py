@@ -4,8 +4,6 @@ A schedule repeats such an append without asking, so a doubtful case must count 
 table therefore counts as read only if a statement names it plainly after FROM or JOIN.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 

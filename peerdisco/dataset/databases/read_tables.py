@@ -5,8 +5,6 @@ report a missing table, and other drivers report nothing. In these cases, a tabl
 its name appears in a statement.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

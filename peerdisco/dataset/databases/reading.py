@@ -4,8 +4,6 @@ Queries read the stored rows, as they do after `persist`. They therefore all see
 neither a retry nor a second use of the dataset reaches the database.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The statement that `read_sql` runs, and the checks of its result columns."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -12,7 +10,7 @@ import pyarrow as pa
 from peerdisco.dataset.sources.declared import check_declared
 from peerdisco.errors import BadQuery
 
-Parameters = Sequence[Any] | Mapping[str, Any] | None
+type Parameters = Sequence[Any] | Mapping[str, Any] | None
 
 BATCH_BYTES = 4 << 20
 """The approximate size of the rows that a task converts at a time."""

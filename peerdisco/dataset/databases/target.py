@@ -1,7 +1,5 @@
 """Validation of the arguments of `Dataset.write_sql`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

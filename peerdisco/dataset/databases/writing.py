@@ -8,8 +8,6 @@ The write's ID is the name of its `NAME-rows` job. A resumed write keeps the ear
 restarted run reattaches to the same job, so the database recognizes both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any

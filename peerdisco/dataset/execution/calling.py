@@ -3,8 +3,6 @@
 This module connects a dataset task to `worker/calls/`, which schedules the calls.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack

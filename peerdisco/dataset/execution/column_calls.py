@@ -1,7 +1,5 @@
 """Execution of a function that computes one column, while the other columns stay in Arrow."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
@@ -30,7 +28,7 @@ from peerdisco.dataset.tables.schemas import narrow_schema
 from peerdisco.errors import BadQuery
 from peerdisco.program.per_process import resolve_per_process
 
-Arguments = tuple[Any, ...]
+type Arguments = tuple[Any, ...]
 
 
 class ColumnCalls:

@@ -5,8 +5,6 @@ columns. A direct scan is used only where both readers return the same values: f
 that each file stores under their exact names and types, with bounds that can be trusted.
 """
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Iterator, Sequence
@@ -98,7 +96,7 @@ def open_direct_scan(
         if not footers or not all(footers):
             return None
         return _scan(schema, opened, footers, reader.keywords.get("skip_unless", ()), ending)
-    except (OSError, pa.ArrowException):  # The Arrow reader will describe the problem.
+    except OSError, pa.ArrowException:  # The Arrow reader will describe the problem.
         return None
 
 

@@ -4,8 +4,6 @@ The places travel as three extra columns, so that errors and bad records can sti
 a line. Python objects are pickled one by one, so that a table can be cut between any two rows.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any

@@ -4,8 +4,6 @@ Each fact is gathered when it is first read, and then kept. A query therefore pa
 plans that are considered, and asks the cluster only once.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """A query whose job has succeeded: where its rows are, and which schema they have."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import NamedTuple
 

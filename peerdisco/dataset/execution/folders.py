@@ -1,7 +1,5 @@
 """Splitting of output rows into partition folders, with the schema of the target table."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -136,7 +134,7 @@ def _as_stored(schema: pa.Schema, keys: frozenset[str]) -> pa.Schema:
 def _folder(column: str, value: pa.Scalar) -> str:
     try:
         name = folder_of(column, value)
-    except (ValueError, pa.ArrowException):
+    except ValueError, pa.ArrowException:
         raise BadQuery(
             f"a value of {column!r} cannot be the name of a folder, for example because it is "
             "after the year 9999: filter it out, or partition by a string"

@@ -1,7 +1,5 @@
 """Computes the first rows of a query from as few files as possible, for `take` and `head`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 Pillow pickles only the current frame, and the copy then claims to have no others.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable, Iterator
 from types import FunctionType, ModuleType

@@ -6,8 +6,6 @@ the usual error and a job that can be resumed. A query without Python functions 
 so repeating it is harmless.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -8,8 +8,6 @@ The result therefore does not depend on how rows are divided among batches and t
 no row contains is an error, not a column of nulls.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache
@@ -62,7 +60,7 @@ from peerdisco.worker.failure import blame_shortage
 SCHEMAS_MAX = 32
 """The number of inferred schemas that each process caches."""
 
-Shapes = Mapping[str, Shape]
+type Shapes = Mapping[str, Shape]
 """The observed JSON structure of each column, keyed by column name."""
 _NOTES = msgspec.msgpack.Decoder(dict[str, Shape] | tuple[bytes, int, dict[str, Shape]])
 
@@ -204,7 +202,7 @@ def infer_json_types(
         if any(array is None for array in arrays.values()):
             try:
                 return pack_objects([chunk], len(chunk))
-            except (RecursionError, PicklingError):
+            except RecursionError, PicklingError:
                 for name, (shape, _) in columns.items():
                     if is_too_deep(shape):
                         raise BadQuery(describe_deep_nesting(name)) from None

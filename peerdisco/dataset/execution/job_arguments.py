@@ -1,7 +1,5 @@
 """Converts the stages of a physical plan to the arguments of a pipeline job."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Hashing of shuffle keys, such that equal values hash equally even if their types differ."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from decimal import Decimal
 from itertools import chain

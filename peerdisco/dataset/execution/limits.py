@@ -1,7 +1,5 @@
 """Client-side preparation of the call limits, such as rate limits, of a query's functions."""
 
-from __future__ import annotations
-
 import dataclasses
 import math
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Explains to the user why a query's task has run out of memory."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 

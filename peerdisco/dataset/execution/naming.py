@@ -1,7 +1,5 @@
 """Chooses the name of a query's jobs, if the user has given none."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

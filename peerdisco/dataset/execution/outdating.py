@@ -4,8 +4,6 @@ A stage may start before earlier stages have ended (`node/coordination/state/ove
 or a global variable may remember what it saw in an early task, so a repeated task is not enough.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -6,8 +6,6 @@ The task reads either nothing, or only the row groups that may contain the join'
 contributions, so a pruned output is reused only for the same keys.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any
@@ -24,7 +22,7 @@ from peerdisco.dataset.tables import join_keys
 from peerdisco.functions.contributions import total
 from peerdisco.worker.inputs.entries import Entries
 
-FindBounds = Callable[[Limits, Sequence[KeyPair]], Sequence[Bound] | None]
+type FindBounds = Callable[[Limits, Sequence[KeyPair]], Sequence[Bound] | None]
 """Returns the bounds that a join's small side sets for a scan, or None if that side is empty."""
 
 

@@ -4,8 +4,6 @@ Each task publishes a sample of its sort keys. The next stage computes range bou
 samples, and sends each row to the task that sorts its range.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import pairwise
 from random import Random
@@ -42,7 +40,7 @@ GOLDEN_RATIO = (1 + 5**0.5) / 2
 WEIGHT = "weight"
 ROUGH = "rough"
 
-Pick = tuple[bytes, float]
+type Pick = tuple[bytes, float]
 """The key of a sampled row, and the estimate of that key."""
 
 _NUMERIC = (pa.types.is_integer, pa.types.is_floating, pa.types.is_date, pa.types.is_timestamp)

@@ -13,8 +13,6 @@ The row of a task's first call has no such control. The step's first successful 
 therefore stored in a file, from which other tasks and processes take their first control.
 """
 
-from __future__ import annotations
-
 import os
 import pickle
 from collections import Counter
@@ -22,7 +20,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import takewhile
 from pathlib import Path
-from typing import Any, ClassVar, TypeAlias, TypeVar
+from typing import Any, ClassVar
 
 import pyarrow as pa
 
@@ -35,8 +33,7 @@ from peerdisco.worker.evidence import Blame, Evidence, find_blame, refuse_to_ski
 from peerdisco.worker.failure import blame_process, last_line
 from peerdisco.worker.process.call_marks import CallMarks
 
-T = TypeVar("T")
-Saved: TypeAlias = bytes | pa.Table | None
+type Saved = bytes | pa.Table | None
 """A call's arguments as they were before the call: pickled, a batch, or None if they are lost."""
 
 FAILURES_MAX = 50
@@ -80,7 +77,7 @@ class Repeats(Evidence):
         """Prove that the process works before it meets a row that may have broken another one."""
         self._repeat(function, self._load_control())
 
-    def call(self, function: Callable[..., T], *arguments: Any, rows: int = 1) -> T:
+    def call[T](self, function: Callable[..., T], *arguments: Any, rows: int = 1) -> T:
         saved = _save(arguments)
         before = dict(self._counts)
         try:
@@ -102,7 +99,7 @@ class Repeats(Evidence):
             raise
         return self._keep(function, saved, result)
 
-    def follow(self, outputs: Iterable[T]) -> Iterator[T]:
+    def follow[T](self, outputs: Iterable[T]) -> Iterator[T]:
         try:
             yield from takewhile(lambda _: not self._must_retry, outputs)
         except TooManyBadRecords:
@@ -148,7 +145,7 @@ class Repeats(Evidence):
         self._suspect = self._suspect or error
         self._unproven.append(saved)
 
-    def _keep(self, function: Callable[..., Any], saved: Saved, result: T) -> T:
+    def _keep[T](self, function: Callable[..., Any], saved: Saved, result: T) -> T:
         """Note a successful call, and judge the rows that have failed before it."""
         if not self._has_success:
             self._store_control(saved)
@@ -201,7 +198,7 @@ class Repeats(Evidence):
             temporary.replace(self._path)
 
 
-def _reset(values: dict[str, T], before: dict[str, T]) -> None:
+def _reset[T](values: dict[str, T], before: dict[str, T]) -> None:
     values.clear()
     values.update(before)
 

@@ -1,7 +1,5 @@
 """Execution of several stages in one task. `plan/shortcuts.py` explains when this happens."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack
@@ -42,7 +40,7 @@ from peerdisco.functions.contributions import contribute, contributions
 HANDED_BYTES_MAX = 4 << 20
 """A task hands over its input only if the tables take no more memory than this."""
 
-NamedTables = Iterator[tuple[str, pa.Table]]
+type NamedTables = Iterator[tuple[str, pa.Table]]
 """Tables, each with the name of its exchange."""
 
 

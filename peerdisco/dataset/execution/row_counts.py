@@ -4,8 +4,6 @@ Only sources and the last step before an exchange are counted. Other steps usual
 fused SQL statement, where counting would cost time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 

@@ -4,8 +4,6 @@ A place is exact while rows pass through row functions one by one. After a step 
 such as SQL, only the file is known, and only if the task has a single file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import count

@@ -4,8 +4,6 @@ Each row gets a pseudo-random number that depends only on the seed, the file and
 in the file. A sample keeps the rows whose numbers fall into its range.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from hashlib import blake2b
 from itertools import chain, compress, islice
@@ -23,7 +21,7 @@ from peerdisco_common.urls import BLOB, blob_id
 ROWS_AT_ONCE = 4096
 """The number of random numbers to generate at a time when sampling Python objects."""
 
-Numbering = Callable[[], tuple[str, str, Callable[..., int] | int]]
+type Numbering = Callable[[], tuple[str, str, Callable[..., int] | int]]
 """A callback that returns the input's URL, file name and row position.
 
 See `ReduceInput.numbering`.

@@ -1,7 +1,5 @@
 """The output side of a dataset task: sending tables to the next stage or to the result."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
@@ -42,7 +40,7 @@ from peerdisco.spec.reports.counters import DECODED_BYTES, ROWS_DIVIDED
 from peerdisco.spec.running_task import RUNNING
 from peerdisco.spec.shuffle.sides import Divisible
 
-Tables = Iterable[pa.Table]
+type Tables = Iterable[pa.Table]
 
 
 class Sender:

@@ -1,11 +1,9 @@
 """State that is shared by all dataset tasks in one worker process."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Hashable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import duckdb
 
@@ -13,8 +11,6 @@ from peerdisco.dataset.execution.outdating import Uses
 from peerdisco.dataset.sql.engine import Engine, sql_bytes
 from peerdisco.functions.contributions import contributions_version
 from peerdisco.spec.running_task import RUNNING
-
-T = TypeVar("T")
 
 unused_engines: list[Engine] = []
 """Holds the DuckDB engine that the next `Session` will use, if one is open already."""
@@ -47,7 +43,7 @@ class Session:
         self._made = {}
         unused_engines.append(self.engine)
 
-    def get_or_compute(self, name: str, make: Callable[[], T]) -> T:
+    def get_or_compute[T](self, name: str, make: Callable[[], T]) -> T:
         """Return a cached value that is derived from data published by earlier stages.
 
         `make` computes the value. It is called again only if a rerun task has changed that data.

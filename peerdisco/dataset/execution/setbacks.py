@@ -7,8 +7,6 @@ the query excludes, and the stages report a real error with the step that has ca
 A job that reads local files in place gives way to one that reads uploaded copies.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ DuckDB replaces such an exception with `RuntimeError("Query interrupted")`, and 
 Ctrl-C, or `sys.exit` in a handler of SIGTERM, would then look like a failed query.
 """
 
-from __future__ import annotations
-
 import signal
 import threading
 from collections.abc import Iterator

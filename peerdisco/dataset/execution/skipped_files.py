@@ -4,8 +4,6 @@ A job skips single tasks, and a large file has several. A table that received th
 tasks would count the file as loaded.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace

@@ -11,8 +11,6 @@ All later tasks see the same total sizes, so they choose the same join strategy.
 again and contributes different data, all those tasks run again too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, groupby
 from operator import attrgetter

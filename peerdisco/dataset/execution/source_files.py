@@ -1,7 +1,5 @@
 """The files that one task reads from one source."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager

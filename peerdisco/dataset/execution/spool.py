@@ -1,7 +1,5 @@
 """Buffers for tables that a task reads later or twice, which spill to disk when full."""
 
-from __future__ import annotations
-
 import io
 import tempfile
 from collections import Counter

@@ -4,8 +4,6 @@ DuckDB scans the large sources itself. The task reads any other source in advanc
 If the statement turns out to be the wrong plan, the task gives up, and the client runs the stages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A step pulls rows from its inputs, so their time is subtracted from its own. SQL
 statement cannot be told apart, and the last of them receives the time of all.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable, Iterator
 from itertools import islice
 from time import perf_counter

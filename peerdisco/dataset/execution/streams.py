@@ -5,8 +5,6 @@ of the query's files changes. What a Python function reads cannot be checked, so
 again once a consumer has read its rows.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ destined for a later stage. For all other rows, it runs every operator that they
 next exchanges. `evaluation.py` computes the rows, and `sending.py` writes them.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack, closing, nullcontext, suppress

@@ -6,8 +6,6 @@ noted. The query then runs again with whole files, which gives either the rows o
 unsplit read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Publishes and merges the partial aggregates of a window over all rows. See `plan/totals.py`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import chain
 

@@ -4,21 +4,17 @@ The function and the operators stay in the task's own thread. A second thread on
 encodes tables, which releases the GIL.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import copy_context
-from typing import Any, TypeVar
+from typing import Any
 
 import pyarrow as pa
 
 from peerdisco.spec.reports.timing import IS_TIMED, Phase
 
-T = TypeVar("T")
 
-
-def read_ahead(tables: Iterator[pa.Table], rows: int) -> Generator[pa.Table, None, None]:
+def read_ahead(tables: Iterator[pa.Table], rows: int) -> Generator[pa.Table]:
     """Yield the tables, and read the next `rows` rows meanwhile. Closing waits for that read."""
     with ThreadPoolExecutor(1) as thread:
         reading = _start(thread, _take_rows, tables, rows)
@@ -45,12 +41,12 @@ def _take_rows(tables: Iterator[pa.Table], rows: int) -> list[pa.Table]:
     return taken
 
 
-def _start(thread: ThreadPoolExecutor, function: Callable[..., T], *arguments: Any) -> Future[T]:
+def _start[T](thread: ThreadPoolExecutor, function: Callable[..., T], *arguments: Any) -> Future[T]:
     context = copy_context()
     context.run(IS_TIMED.set, False)  # Only the time that the task waits for this work counts.
     return thread.submit(context.run, function, *arguments)
 
 
-def _wait(future: Future[T] | None, phase: Phase) -> T | None:
+def _wait[T](future: Future[T] | None, phase: Phase) -> T | None:
     with phase:
         return future.result() if future else None

@@ -7,8 +7,6 @@ called one by one. A row that ends the process a second time becomes a bad recor
 Whether an exception may skip its row is decided in `worker/evidence.py` and `repeats.py`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack

@@ -5,8 +5,6 @@ estimates, so it must change no row of a result. `explain()` prints the rules' r
 reference prints the whole table. Decision 0055 explains the limits.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass

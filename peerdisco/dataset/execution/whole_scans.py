@@ -5,8 +5,6 @@ query does not use, and may have partition columns. DuckDB receives each partiti
 of the link to the file, so that its joins and filters can skip whole files.
 """
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -126,7 +124,7 @@ class WholeScans:
                 for local, file in opened
             ]
             return self._scan(schema, named, reader.keywords.get("text_partitions", ()))
-        except (OSError, pa.ArrowException, PeerdiscoError):  # Arrow will describe the problem.
+        except OSError, pa.ArrowException, PeerdiscoError:  # Arrow will describe the problem.
             return None
 
     def _scan(

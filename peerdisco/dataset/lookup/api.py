@@ -1,7 +1,5 @@
 """`Lookup`, and the immutable snapshot of a table that it reads."""
 
-from __future__ import annotations
-
 import threading
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence

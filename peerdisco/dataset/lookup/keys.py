@@ -4,8 +4,6 @@ Strings become their UTF-8 bytes, because a truncated statistic need not be vali
 become day numbers, because a table may contain years that Python's dates cannot represent.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 from numbers import Integral
 from typing import Any
@@ -15,7 +13,7 @@ import pyarrow as pa
 from peerdisco.dataflow.errors import shown
 from peerdisco.errors import BadQuery
 
-Key = str | bytes | int | dt.date
+type Key = str | bytes | int | dt.date
 Comparable = Any
 """A key as bytes or as an integer. All keys of one table have the same form."""
 

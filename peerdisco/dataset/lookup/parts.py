@@ -1,7 +1,5 @@
 """Reads the footer and single row groups of one Parquet file in a tag, with range requests."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass

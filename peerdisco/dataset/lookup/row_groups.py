@@ -1,7 +1,5 @@
 """Finds the row groups that may contain given keys, by binary search in their statistics."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from operator import attrgetter

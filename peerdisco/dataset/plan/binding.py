@@ -4,13 +4,11 @@ The client binds every node whose input types are known, so that mistakes are re
 call that caused them. Tasks bind the remaining nodes after schema inference.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from operator import attrgetter
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import pyarrow as pa
 from duckdb.sqltypes import DuckDBPyType
@@ -57,8 +55,7 @@ from peerdisco.dataset.tables.schemas import (
 )
 from peerdisco.errors import BadQuery
 
-T = TypeVar("T")
-SchemaOf = Callable[[Any], pa.Schema | None]
+type SchemaOf = Callable[[Any], pa.Schema | None]
 """A callback that returns a node's schema, or None if the schema is unknown."""
 
 
@@ -123,7 +120,7 @@ def retype(roots: Sequence[Node], kinds: Mapping[Node, Mapping[str, pa.DataType]
     return [retyped[root] for root in roots]
 
 
-def fit_valueless_columns(roots: Sequence[Node], use: Callable[[Sequence[Node]], T]) -> T:
+def fit_valueless_columns[T](roots: Sequence[Node], use: Callable[[Sequence[Node]], T]) -> T:
     """Call `use` with some plans, giving columns without values another type if it needs that.
 
     Such a column is a string as long as possible, because `NA` may be a real value.

@@ -1,7 +1,5 @@
 """Readable descriptions of a physical plan, for `explain()` and the web UI."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ The rule uses only numbers of rows and tasks, so it does not depend on timing. `
 where a plan divides its rows, and `execution/dividing.py` moves them.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from itertools import pairwise
 

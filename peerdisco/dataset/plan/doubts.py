@@ -1,7 +1,5 @@
 """Refuses a query that needs an undecided column (see `sources/doubts.py`)."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING

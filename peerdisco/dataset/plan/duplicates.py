@@ -7,8 +7,6 @@ anti joins, one copy of each row is enough:
     after:  join on basket -> select basket -> distinct, within each task -> right side
 """
 
-from __future__ import annotations
-
 from pyarrow import types
 
 from peerdisco.dataset.plan.estimates import Estimates

@@ -11,8 +11,6 @@ The early aggregation also sees rows that the join drops. It is therefore limite
 plain columns that cannot fail, and whose results do not depend on the order of addition.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from dataclasses import replace

@@ -4,8 +4,6 @@ The planner uses estimates to order joins and to choose each join's small side. 
 broadcast depends on its measured size at run time.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace

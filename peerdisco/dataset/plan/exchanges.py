@@ -5,8 +5,6 @@ several stages, the stages in between forward (*carry*) its rows, and the last o
 the rows.
 """
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 

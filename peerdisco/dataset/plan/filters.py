@@ -14,8 +14,6 @@ error are moved. No filter moves past a Python function or a random step, or int
 several consumers. `shared_filters.py` handles such nodes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence
 from dataclasses import replace
 

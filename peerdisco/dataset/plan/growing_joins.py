@@ -6,8 +6,6 @@ The number of tasks usually follows the size of the input, so one task would do 
     after:  read visits -> repartition into 9 --> join with visits on day
 """
 
-from __future__ import annotations
-
 import math
 
 from peerdisco.dataset.plan.binding import build_node

@@ -1,7 +1,5 @@
 """Adds filters that fail a query at a string which only the tasks can see."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from peerdisco.dataset.plan.binding import build_node

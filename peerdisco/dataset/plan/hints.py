@@ -1,7 +1,5 @@
 """Hints for SQL errors about missing columns and wrong column types."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 

@@ -19,8 +19,6 @@ result. A class is therefore *trusted* to be selective only if the join includes
 primary key is in the class, or all the tables that the user's own join on that class includes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from itertools import combinations
 from operator import itemgetter
@@ -45,8 +43,8 @@ SAVED_ROWS_MIN = 10_000
 SMALL_SIDE_COST = 4
 """The cost of sending and hashing a row of a join's smaller side, relative to an output row."""
 
-KeyClass = frozenset[str]
-Tables = frozenset[int]
+type KeyClass = frozenset[str]
+type Tables = frozenset[int]
 """A set of joined tables, identified by their indexes."""
 
 

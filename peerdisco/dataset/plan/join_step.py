@@ -3,8 +3,6 @@
 `joins.py` decides whether the join uses a broadcast or a shuffle.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass

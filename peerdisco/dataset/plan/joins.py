@@ -6,8 +6,6 @@ which drops unmatched rows of the other side before the shuffle. `execution/smal
 implements both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

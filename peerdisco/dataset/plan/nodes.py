@@ -4,11 +4,9 @@ Plans are immutable, so optimizer rules return new plans. A node with several co
 and is computed only once. `binding.py` computes schemas, and `rules.py` optimizes plans.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 from weakref import WeakKeyDictionary
 
 import pyarrow as pa
@@ -127,12 +125,11 @@ class Node:
         return None if needed is None else sorted(needed)
 
 
-N = TypeVar("N", bound=Node)
 _NAMES: WeakKeyDictionary[Node, frozenset[str]] = WeakKeyDictionary()
 """The names of each node's columns. As an attribute, they would be copied and pickled."""
 
 
-def walk(*roots: N) -> list[N]:
+def walk[N: Node](*roots: N) -> list[N]:
     """Return every node of the given plans once, with inputs before their consumers."""
     visited: dict[N, None] = {}
     path = [(root, False) for root in reversed(roots)]

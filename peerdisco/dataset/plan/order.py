@@ -5,8 +5,6 @@ tables in the order of the sending tasks. Where rows have no defined order, they
 their values, so that results never depend on the number of tasks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

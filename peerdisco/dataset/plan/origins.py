@@ -1,7 +1,5 @@
 """Traces the strings of a column back to the sources and Python functions that they come from."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import dropwhile
 from typing import TYPE_CHECKING, NamedTuple

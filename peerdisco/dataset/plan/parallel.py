@@ -6,8 +6,6 @@ Each arrow is an exchange that keeps the order of the rows. SQL steps and furthe
 share the small tasks. Other Python functions and the query's result receive gathered rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from peerdisco.dataset.plan.dividing import LARGE_TASK_ROWS, Divide, Parallel
@@ -25,7 +23,7 @@ GROUP_FILES_MIN = 16
 GROUP_FILES_MAX = 256
 """A group of files that are one row each fills this many batches on average, within the limits."""
 
-Consumers = Mapping[Node, Sequence[Node]]
+type Consumers = Mapping[Node, Sequence[Node]]
 
 
 def get_parallel(node: Node) -> Parallel | None:

@@ -1,7 +1,5 @@
 """Planning for Hive-style partition folders: partitioned writes and partition pruning."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any

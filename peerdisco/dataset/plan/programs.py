@@ -3,8 +3,6 @@
 `stages.py` builds these objects, and `execution/tasks.py` runs them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
@@ -48,11 +46,11 @@ class Operator(Node):
         return self.step.name if isinstance(self.step, Exchange) else f"input{self.number}"
 
 
-Round = tuple[Sequence[Operator], Sequence[Operator]]
+type Round = tuple[Sequence[Operator], Sequence[Operator]]
 """The operators at which rows enter a stage, and the exchanges that this stage may bypass."""
-KeyPair = tuple[str, str, str]
+type KeyPair = tuple[str, str, str]
 """A key of a join's small side, the equal column of a scan, and the `key_kind` of that column."""
-PrunedScan = tuple[str, Limits, tuple[KeyPair, ...]]
+type PrunedScan = tuple[str, Limits, tuple[KeyPair, ...]]
 """The name of an input, a join whose small side prunes it, and the keys that can skip rows."""
 
 

@@ -12,8 +12,6 @@ have widened a type. The steps between the scan and the join must merely lose ro
 compute a value that they would not have computed otherwise, and so raise no new error.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -50,7 +48,7 @@ if TYPE_CHECKING:
     from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
     from peerdisco.dataset.sources.source import Source
 
-Consumers = Mapping[Node, Sequence[Node]]
+type Consumers = Mapping[Node, Sequence[Node]]
 
 
 class _Loss(enum.IntEnum):

@@ -1,7 +1,5 @@
 """The plan steps that do not use SQL: reads, Python functions, schemas, unions and limits."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
@@ -45,9 +43,9 @@ from peerdisco.program.per_process import resolve_per_process
 from peerdisco.worker.calls.bisection import Bisection
 from peerdisco.worker.inputs.early_ends import watch_early_end
 
-Reject = Callable[[Exception, Any], None]
+type Reject = Callable[[Exception, Any], None]
 """A callback that reports a row or table as a bad record, or raises the error."""
-Invoke = Callable[[pa.Table, int], Iterable[pa.Table]]
+type Invoke = Callable[[pa.Table, int], Iterable[pa.Table]]
 """Applies a batch function to a batch, given the index of its first row."""
 Decode = Callable[[Iterator[Any]], Iterable[Any]]
 """A function that converts the records from a task's reader to rows or tables."""

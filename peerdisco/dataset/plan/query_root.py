@@ -1,7 +1,5 @@
 """The root node of a SQL query's plan, which remembers the query's text."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

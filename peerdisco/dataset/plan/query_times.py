@@ -4,8 +4,6 @@ They have a spelling of their own, so they can be found after any rewrite of the
 them, and a job that resumes it puts them in place of its own.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import fields, is_dataclass, replace

@@ -1,7 +1,5 @@
 """The step and the exchange of `Dataset.repartition`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from peerdisco.dataset.plan.exchanges import Exchange

@@ -5,8 +5,6 @@ If a sample then identifies rows by their values, a row could be in two parts of
 the groups takes time, so only these queries do it.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from weakref import WeakKeyDictionary
 

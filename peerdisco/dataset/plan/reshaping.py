@@ -1,7 +1,5 @@
 """The steps that rename, drop and unnest columns."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 

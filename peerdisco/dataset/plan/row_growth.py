@@ -4,8 +4,6 @@ The first is a guarantee on which a task may rely. A step that is not listed, in
 of step, may produce any number of rows. The second is a guess, which only chooses a plan.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -7,8 +7,6 @@ records are therefore the same too. `stages.py` converts the optimized plan to j
 In the examples, rows flow from left to right.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial
@@ -51,7 +49,7 @@ from peerdisco.dataset.tables.schemas import RequiredColumns
 SCANS_MAX = 3
 """The maximum number of separate scans of a source. With more consumers, it is read once."""
 
-Inputs = tuple[Node, ...]
+type Inputs = tuple[Node, ...]
 
 
 def optimize(root: Node, *, keeps_reading: bool = False, has_shuffles: bool = True) -> Node:

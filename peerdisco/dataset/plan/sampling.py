@@ -10,8 +10,6 @@ Row-wise SQL steps do not change a row's identity, so the sample is taken before
 rules never move a sample or prune the columns that it needs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 

@@ -6,8 +6,6 @@ DuckDB pushes the filters of such a statement down towards the scan. That must n
 evaluate an expression that can fail on rows which the expression would not otherwise see.
 """
 
-from __future__ import annotations
-
 from peerdisco.dataset.plan.exchanges import Exchange, LargeSide
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node

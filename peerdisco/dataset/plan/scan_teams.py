@@ -7,8 +7,6 @@ such a table, so the scans of a stage share their tasks. `spec/inputs/file_group
 tasks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace

@@ -14,8 +14,6 @@ The semi join drops only rows that the later join would drop anyway. Its small s
 is a second scan of a filtered Parquet table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator
 from dataclasses import replace
 from typing import NamedTuple

@@ -12,8 +12,6 @@ Each column gets a condition of its own, since each column can move to a differe
 `filters.py`, only conditions that cannot raise an error are moved, and never past a random step.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator, Mapping, Sequence
 
 from peerdisco.dataset.plan.filters import find_pushable_sides, may_raise_on
@@ -27,7 +25,7 @@ from peerdisco.dataset.tables.schemas import lowercase_names
 CONSUMERS_MAX = 16
 """A node with more consumers gets no filter, which would be slow to plan and drop few rows."""
 
-Consumers = Mapping[Node, Sequence[Node]]
+type Consumers = Mapping[Node, Sequence[Node]]
 
 
 def push_shared_filters(root: Node) -> Node:

@@ -9,8 +9,6 @@ rows of each exchange in a buffer (see `execution/rounds.py`). The shortcuts the
 result. Stages that call Python functions are never combined, so they keep their parallelism.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 

@@ -6,8 +6,6 @@ by the join key does. Such a step therefore receives its own shuffle if a sample
 key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cache
 

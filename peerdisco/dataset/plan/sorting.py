@@ -6,8 +6,6 @@ themselves. A range arrives in the order of the sending tasks, so rows that tie 
 Job packs pickle these steps, so their module, class and field names must not change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 

@@ -11,8 +11,6 @@ group reaches only one task, and the counts of those tasks can be added:
 Job packs name this module, which keeps them off nodes that cannot run its steps.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A Python function can remember earlier rows of its task, so its results may depe
 share a task. Each function here protects that division from one kind of optimization.
 """
 
-from __future__ import annotations
-
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.python_steps import Function, Limit

@@ -4,8 +4,6 @@ Anything that is not listed here keeps a query in stages. With several threads, 
 an order that changes from run to run, so a step must be known not to depend on that order.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from functools import lru_cache

@@ -7,8 +7,6 @@ defines a `WITH` query for each source (`execution/statement_tasks.py`).
 Job packs name this module, so its classes and their fields must not be renamed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import count

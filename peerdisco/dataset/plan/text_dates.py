@@ -7,8 +7,6 @@ A sample shows the formats of a column. It cannot show the later rows of JSON or
 Python function, so an added filter checks those.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cache

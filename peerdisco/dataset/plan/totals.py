@@ -7,8 +7,6 @@ merges those aggregates, and appends the totals to its rows, which so keep their
 Job packs name this module, which keeps them off nodes that cannot run its steps.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 import pyarrow as pa

@@ -4,8 +4,6 @@ Stacking needs a type that includes the length of the vectors. SQL expressions a
 result rely on plain lists, so only columns that go straight to NumPy batches receive that type.
 """
 
-from __future__ import annotations
-
 from peerdisco.dataset.plan.exchanges import Exchange
 from peerdisco.dataset.plan.nodes import Node, find_consumers
 from peerdisco.dataset.plan.python_steps import (

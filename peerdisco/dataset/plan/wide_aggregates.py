@@ -10,8 +10,6 @@ Many distinct counts therefore become one, over a row for each value:
                   +-> agg sum(c) by shop --------------------------------+
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ Each distinct partitioning and order becomes one `Window` step, which adds hidde
 step evaluates the rest of the expression, and drops those columns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
@@ -20,7 +18,7 @@ from peerdisco.dataset.sql.windows import WindowCall, Windows
 from peerdisco.dataset.tables.schemas import UNKNOWN, lowercase_names
 from peerdisco.errors import BadQuery
 
-Results = Mapping[str, str | Sql | None]
+type Results = Mapping[str, str | Sql | None]
 """The SQL of each output column, or None for a column that is passed through unchanged."""
 
 

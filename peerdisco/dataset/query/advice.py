@@ -1,7 +1,5 @@
 """Rewording of the advice in errors and warnings, for users who write SQL and not Python."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

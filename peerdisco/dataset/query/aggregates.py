@@ -1,7 +1,5 @@
 """Facts about DuckDB's aggregate functions that its catalog does not state."""
 
-from __future__ import annotations
-
 from peerdisco.dataset.query.trees import function_of, reference, template
 from peerdisco.dataset.sql.expressions import Tree
 

@@ -3,8 +3,6 @@
 # This module works with the plan nodes inside datasets.
 # ruff: noqa: SLF001
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Hashable, Iterator, Mapping
 from contextlib import suppress

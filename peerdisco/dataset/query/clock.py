@@ -1,7 +1,5 @@
 """The functions that read the clock. A query replaces them with constants, so all tasks agree."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import UTC, datetime
 

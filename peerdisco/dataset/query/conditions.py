@@ -1,7 +1,5 @@
 """Boolean algebra on resolved conditions: splitting, factoring and implications."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import takewhile

@@ -3,8 +3,6 @@
 An option is accepted only if `read` can give it DuckDB's meaning. Any other is refused by name.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from functools import cached_property

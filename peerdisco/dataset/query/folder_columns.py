@@ -3,8 +3,6 @@
 A query can name them, but `*` leaves them out, as `read` does for a pattern.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator, Sequence
 from urllib.parse import unquote

@@ -4,8 +4,6 @@ Every kind of node is listed here with all its fields. Anything else is refused,
 which a later DuckDB adds cannot be ignored silently.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, NoReturn
 

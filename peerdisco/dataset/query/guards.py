@@ -10,8 +10,6 @@ A join key or a condition with a subquery has no tolerant form, and delaying it 
 waits only if it is *fragile*, which means that it fails for ordinary values, as parsing does.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any

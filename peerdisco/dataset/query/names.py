@@ -1,7 +1,5 @@
 """Allocation of column names that are unique in a query, yet recognizable in `explain()`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import chain, count
 

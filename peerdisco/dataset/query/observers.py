@@ -6,8 +6,6 @@ Numbering all rows of a table takes one task. If the numbers are compared only w
 `list(x) ... GROUP BY id`, each group can be numbered separately, and therefore in parallel.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from peerdisco.dataset.query.relations import (

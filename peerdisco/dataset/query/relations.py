@@ -5,8 +5,6 @@ same wherever it is moved. Unlike plan steps, relations may contain subqueries, 
 *outer* columns, which belong to an enclosing query.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto

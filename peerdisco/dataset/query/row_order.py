@@ -6,8 +6,6 @@ input by the subquery's sort keys and by the positions in the lists. The order d
 text of the query, and never on the sizes of its tables.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 from weakref import WeakKeyDictionary

@@ -4,8 +4,6 @@ DuckDB splits the script and parses each SELECT. It has no syntax trees for othe
 this module reads their first words. A view lasts only as long as its script.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from dataclasses import dataclass, field

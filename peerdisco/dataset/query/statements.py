@@ -4,8 +4,6 @@ Binding uses empty tables in a database that has no access to files or extension
 user's mistakes in DuckDB's words, and determines the names and types that the result must have.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -3,8 +3,6 @@
 This matters because casting a string can fail.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 
@@ -14,7 +12,7 @@ from peerdisco.dataset.query.trees import arguments_of, column_name, function_of
 from peerdisco.dataset.sql.expressions import Tree
 from peerdisco.dataset.sql.functions import find_properties
 
-Strings = Mapping[str, bool | None]
+type Strings = Mapping[str, bool | None]
 """For each column, True for a string, False for any other scalar, and None if it is unknown."""
 
 _STRING_TYPES = re.compile(r"VARCHAR|TEXT|STRING|CHAR|BPCHAR", re.IGNORECASE)

@@ -3,8 +3,6 @@
 DuckDB estimates the quartiles, in a way that depends on the order of the rows. These are exact.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Sequence
 

@@ -4,8 +4,6 @@ A name is a WITH query, or else a view, an argument, a tag (`shop.orders`) or a 
 Where DuckDB would choose among several schemas, the name is refused as ambiguous.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The translation of a parsed statement to a logical plan, and the check of its result."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial

@@ -3,8 +3,6 @@
 Trees are the dictionaries of DuckDB's `json_serialize_sql`. They are never changed in place.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import Any

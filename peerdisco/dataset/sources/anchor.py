@@ -4,8 +4,6 @@ The files keep their relative names, because names appear in rows, in cache keys
 of a run, whose working directory differs after each restart.
 """
 
-from __future__ import annotations
-
 import glob
 import os
 from collections.abc import Sequence

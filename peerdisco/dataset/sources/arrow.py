@@ -1,7 +1,5 @@
 """The format `arrow`: Arrow's file and stream formats, and Feather."""
 
-from __future__ import annotations
-
 import io
 import warnings
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Parsing and validation of the `schema=` argument."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import date, datetime
 from typing import Any
@@ -40,7 +38,7 @@ def arrow_type(name: str, declared: Any, *, is_stored_as_text: bool = False) -> 
     try:
         text = str(_PYTHON_TYPES.get(declared, declared))
         ((field, sql_type),) = planning_engine().columns(f"SELECT CAST(NULL AS {text})", {})
-    except (BadQuery, TypeError, ValueError):
+    except BadQuery, TypeError, ValueError:
         raise BadQuery(
             f"schema= has no type for {name!r}: use a type such as int, 'decimal(9, 2)' or "
             f"'varchar[]', or a PyArrow type; got {declared!r:.100}"

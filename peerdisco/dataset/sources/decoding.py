@@ -3,8 +3,6 @@
 Job packs refer to these functions by name, so they must not be renamed.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial

@@ -5,8 +5,6 @@ its file. `new_files.py` in the parent package chooses the files, and `writes/fi
 their rows.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -46,7 +44,7 @@ NOT_FOR_TABLES = (
     "Select its new rows with a filter, or write them with mode='upsert'"
 )
 
-Record = Mapping[str, frozenset[str]]
+type Record = Mapping[str, frozenset[str]]
 """The versions of which a table has rows, by the name of their file."""
 
 

@@ -1,7 +1,5 @@
 """Describes the undecided columns of a source. `plan/doubts.py` refuses the affected queries."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
@@ -33,7 +31,7 @@ class Doubt:
     may_be_copied: bool = False
 
 
-Doubts = Mapping[str, Doubt]
+type Doubts = Mapping[str, Doubt]
 """The doubt about each undecided column, by the column's lowercase name."""
 
 

@@ -1,7 +1,5 @@
 """Detection of schema drift: a source's columns changing after `read` was called."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -53,7 +51,7 @@ class Drift:
         except BadQuery as error:
             return str(error), {}
         # The job reports this error, or skips the input under `max_failed_inputs`.
-        except (BadInput, NotFound):
+        except BadInput, NotFound:
             return "", {}
         if current is None:
             return "", {}

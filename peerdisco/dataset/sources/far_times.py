@@ -4,8 +4,6 @@ Spark tables often use 9999-12-31 to mean "no end date", and the file footer doe
 task that finds such a value causes the stage to run again, with that column in microseconds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 

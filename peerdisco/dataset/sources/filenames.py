@@ -3,8 +3,6 @@
 The column is added after the reader, so files are split, pruned and cached as they are without it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial

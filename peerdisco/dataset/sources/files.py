@@ -1,7 +1,5 @@
 """Client-side listing and opening of a source's files, in order to find their columns."""
 
-from __future__ import annotations
-
 import io
 import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -10,7 +8,7 @@ from dataclasses import dataclass
 from functools import cache, partial
 from itertools import groupby, islice
 from pathlib import Path
-from typing import IO, Any, TypeVar
+from typing import IO, Any
 from urllib.parse import unquote
 
 from peerdisco.client.cluster import Cluster
@@ -37,7 +35,6 @@ from peerdisco_common.range_file import RangeFile, ReadAt
 from peerdisco_common.rest.file_names import file_name, readable
 from peerdisco_common.urls import BLOB, FILE, WEB, file_path, has_scheme, is_foreign, split_chain
 
-T = TypeVar("T")
 FILES_AT_ONCE = 16
 READ_AHEAD_BYTES = 64 << 10
 
@@ -146,7 +143,7 @@ def list_files(cluster: Cluster, inputs: Iterable[Input], count: int | None = No
     return list(islice((file for place in places for file in files_at(place)), count))
 
 
-def inspect_files(
+def inspect_files[T](
     cluster: Cluster, files: Sequence[File], inspect: Callable[[Any, File], T]
 ) -> list[T] | Exception:
     """Open the files concurrently, and return the result of `inspect` for each file.
@@ -167,7 +164,7 @@ def inspect_files(
     return results
 
 
-def _inspect_concurrently(
+def _inspect_concurrently[T](
     cluster: Cluster, files: Sequence[File], inspect: Callable[[Any, File], T]
 ) -> list[T] | Exception:
     def open_and_inspect(file: File) -> T:

@@ -4,8 +4,6 @@ Jobs refuse such folders, because they cannot know which files are meant. `read`
 all its files have one format.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path

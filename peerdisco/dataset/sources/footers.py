@@ -1,12 +1,10 @@
 """Inspection of the footers of many Parquet files, opening as few of them as possible."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pyarrow as pa
 
@@ -22,15 +20,13 @@ from peerdisco_common.range_file import reading_at
 from peerdisco_common.rest.file_names import is_written_part, upload_stamp
 from peerdisco_common.urls import BLOB
 
-T = TypeVar("T")
-
 OPENED_FILES_MAX = 4
 """A source with no more files than this has all of them opened."""
 SCHEMAS_MAX = 64
 """The number of different schemas whose inspection is remembered."""
 
 
-def inspect_columns(
+def inspect_columns[T](
     cluster: Cluster, files: Sequence[File], inspect: Callable[[Any, File], T]
 ) -> list[T] | Exception:
     """Like `inspect_files`, for a function that depends only on a file's schema and folder.
@@ -63,7 +59,7 @@ def inspect_columns(
     return results
 
 
-def _inspect_new_schema(
+def _inspect_new_schema[T](
     inspect: Callable[[Any, File], T], known: dict[Hashable, T], content: Any, file: File
 ) -> T:
     """Inspect a file, unless it is local and has the folder and the schema of an earlier file."""
@@ -74,7 +70,7 @@ def _inspect_new_schema(
         notes = footer.metadata or {}
         # The schema's own `equals` ignores the names of structs. Its first line is an address.
         layout = str(footer.schema).partition("\n")[2]
-    except (OSError, ValueError, pa.ArrowException):  # Let `inspect` describe the problem.
+    except OSError, ValueError, pa.ArrowException:  # Let `inspect` describe the problem.
         return inspect(content, file)
     folder, _, name = file.name.rpartition("/")
     rows = footer.num_rows if b"pandas" in notes else 0  # A range index must have this length.

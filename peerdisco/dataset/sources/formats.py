@@ -1,7 +1,5 @@
 """The file formats of `read`, and their detection from a file's name or first bytes."""
 
-from __future__ import annotations
-
 import zipfile
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Finds out from a small sample whether one value fills much of a Parquet column."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any

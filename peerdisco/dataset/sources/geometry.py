@@ -1,7 +1,5 @@
 """Detection of geometry columns in Parquet and Arrow files, which datasets read as plain values."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The source behind `from_items`, whose rows travel in the job's pack."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace

@@ -3,8 +3,6 @@
 The items of a document go to the readers in `json_lines.py` as if each were a line.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace

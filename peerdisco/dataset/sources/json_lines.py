@@ -4,8 +4,6 @@ The readers parse a block of lines at a time, and decode only the required keys.
 be the same as those of `json_reader`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -13,7 +11,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import filterfalse, islice
 from operator import attrgetter
-from typing import Any, BinaryIO, TypeVar
+from typing import Any, BinaryIO
 
 import msgspec
 import pyarrow as pa
@@ -39,8 +37,6 @@ from peerdisco.dataset.tables.schemas import (
 from peerdisco.errors import BadQuery
 from peerdisco.functions.readers import json_lines, json_problem, json_reader
 from peerdisco.native import types_of
-
-T = TypeVar("T")
 
 BLOCK_BYTES = 1 << 20
 BLOCK_LINES = 1 << 14
@@ -115,7 +111,7 @@ def json_tables(
     return _blocks(fd, url, batch)
 
 
-def _blocks(fd: BinaryIO, url: str, convert: Callable[[list[bytes]], T]) -> Iterator[T]:
+def _blocks[T](fd: BinaryIO, url: str, convert: Callable[[list[bytes]], T]) -> Iterator[T]:
     """Convert a file's lines in blocks, bisecting any failing block to find its bad lines."""
     name, before = origin_of(url)
     watcher = skipping_watcher()
@@ -220,7 +216,7 @@ class _Parser:
         try:
             return self._whole.decode(line)
         # The standard library also accepts NaN and lone surrogates.
-        except (ValueError, msgspec.DecodeError):
+        except ValueError, msgspec.DecodeError:
             return json.loads(line, parse_float=self._parse_float)
 
     def _parse_known_keys(self, decoder: msgspec.json.Decoder[Any], lines: list[bytes]) -> Chunk:

@@ -4,8 +4,6 @@ A write that has read its own target may remove only those parts. The query must
 exactly the listed parts, instead of leaving the expansion of the tag to the nodes.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -24,7 +22,7 @@ from peerdisco.spec.writing.written_output import is_tag
 from peerdisco_common.rest.file_names import file_name
 from peerdisco_common.urls import FILE, TAG, is_foreign
 
-Entries = Sequence[Sequence[str]]
+type Entries = Sequence[Sequence[str]]
 
 
 @dataclass(eq=False)

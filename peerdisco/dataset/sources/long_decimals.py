@@ -4,8 +4,6 @@ A column that the query only passes on keeps such a number as JSON text. In any 
 number is rounded as usual, and causes a warning.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from contextlib import suppress

@@ -1,19 +1,14 @@
 """Validates the options of `read`, with hints for the option names of other libraries."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import wraps
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from peerdisco.client.errors import BadInput
 from peerdisco.client.warnings import did_you_mean
 from peerdisco.dataset.sources.csv.nulls import NullValues
 from peerdisco.dataset.sources.formats import EXCEL
 from peerdisco.program.hints import signature
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 FORMATS_OF_OPTIONS = {
     **dict.fromkeys(("header", "skip", "footer", "thousands", "null_values"), ("csv", EXCEL)),
@@ -55,7 +50,7 @@ HINTS = {
 """Hints for the options of pandas, DuckDB and Polars."""
 
 
-def with_read_hints(read: Callable[P, T]) -> Callable[P, T]:
+def with_read_hints[**P, T](read: Callable[P, T]) -> Callable[P, T]:
     """Decorate `read`, so that another library's option raises a TypeError with a hint."""
     known = list(signature(read).parameters)
 

@@ -1,7 +1,5 @@
 """Client-side schema discovery for Parquet sources, from file footers and folder names."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Parquet and CSV schemas are combined from all files, so that every task uses the same schema.
 """
 
-from __future__ import annotations
-
 import glob
 import os
 from collections import Counter

@@ -1,7 +1,5 @@
 """The client's description of what a dataset reads: inputs, reader and schema."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial

@@ -3,8 +3,6 @@
 Statistics only guide the planner. A wrong estimate can slow a query, but never changes its result.
 """
 
-from __future__ import annotations
-
 import io
 import math
 from collections import Counter
@@ -16,7 +14,7 @@ from datetime import date, datetime
 from decimal import Decimal
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import pyarrow as pa
 
@@ -33,8 +31,6 @@ from peerdisco.dataset.sources.frequent_values import FrequentValues
 from peerdisco.dataset.sources.versions import find_version
 from peerdisco.dataset.tables.schemas import RequiredColumns
 from peerdisco_common.urls import is_foreign
-
-T = TypeVar("T")
 
 FILES_MAX = 16
 ROW_GROUPS_MAX = 4
@@ -299,7 +295,7 @@ def _extremes(footer: Any, chunk: Any) -> list[float | None]:
     try:
         known = trusted_statistics(footer, chunk)
         return [as_number(known.min), as_number(known.max)] if known else []
-    except (ValueError, OverflowError, pa.ArrowException):  # Python cannot represent the value.
+    except ValueError, OverflowError, pa.ArrowException:  # Python cannot represent the value.
         return []
 
 
@@ -313,7 +309,7 @@ def _column(
     return Column(width, min(numbers, default=None), max(numbers, default=None), is_discrete)
 
 
-def _sample_evenly(items: Sequence[T], count: int) -> list[T]:
+def _sample_evenly[T](items: Sequence[T], count: int) -> list[T]:
     """Return up to `count` evenly spaced items, including the first and the last."""
     if len(items) <= count:
         return list(items)

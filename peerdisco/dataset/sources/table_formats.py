@@ -4,8 +4,6 @@ Such a table keeps the files of its earlier versions. It is recognized only by t
 metadata files, which are never parsed.
 """
 
-from __future__ import annotations
-
 import glob
 import os
 from collections.abc import Iterable, Iterator, Sequence

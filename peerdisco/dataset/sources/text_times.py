@@ -1,7 +1,5 @@
 """The formats of dates and times that are strings, and whether comparing them as text is right."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Identifies the current version of a file, without reading its contents."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The format `warc`: one row for each record of a web archive."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from importlib.util import find_spec

@@ -1,7 +1,5 @@
 """Detects unquoted dates in SQL. DuckDB would evaluate `2026-03-05` as a subtraction."""
 
-from __future__ import annotations
-
 import re
 
 from peerdisco.errors import BadQuery

@@ -1,7 +1,5 @@
 """Detects column names such as `2020` and `8/1/20` that SQL would read as numbers or arithmetic."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any
@@ -11,7 +9,7 @@ from peerdisco.dataset.sql.engine import quoted
 from peerdisco.dataset.sql.expressions import Tree, function_names, walk_tree
 from peerdisco.errors import BadQuery
 
-Names = Callable[[], Mapping[str, str]]
+type Names = Callable[[], Mapping[str, str]]
 """Returns the names of the columns by their lowercase form. This may have to read a file."""
 
 POSITION_MAX = 1000
@@ -26,7 +24,7 @@ _NUMERIC_PARTS = frozenset(
 )
 """The fields of a syntax tree in which a plain number is a number."""
 
-_Place = tuple[Any, bool]
+type _Place = tuple[Any, bool]
 """A part of a syntax tree, and whether a plain number in that place is clearly a number."""
 
 

@@ -1,7 +1,5 @@
 """Analysis of filter conditions: splitting them, deriving bounds, and checking for errors."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterator, Sequence

@@ -4,8 +4,6 @@ A sum of 300 columns is a tree of 300 nested additions. Balancing it would chang
 rounded, so the functions that walk a tree recursively need a higher recursion limit instead.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sys

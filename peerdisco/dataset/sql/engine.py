@@ -1,7 +1,5 @@
 """A wrapper around DuckDB that runs SQL over streams of Arrow tables."""
 
-from __future__ import annotations
-
 import errno
 import math
 import os
@@ -69,7 +67,7 @@ _NOT_SPILLED = "failed to offload data block"
 _NOT_ALLOCATED = re.compile("bad_alloc|executing the UDF: (Arrow)?MemoryError")
 _INTERRUPTED = "Invalid Input Error: Python exception occurred while executing the UDF: Keyboard"
 """DuckDB reports an exception in a function of `list_lookups.py` only by its name."""
-_Columns = list[tuple[pa.Field, DuckDBPyType]]
+type _Columns = list[tuple[pa.Field, DuckDBPyType]]
 
 _OPTIMIZERS = "expression_rewriter unused_columns column_lifetime common_subexpressions top_n"
 """The DuckDB optimizers that stay enabled. Others could reorder steps or scan a stream twice."""

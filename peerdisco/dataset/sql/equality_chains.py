@@ -1,14 +1,12 @@
 """Rewrites a long chain such as `x = 1 OR x = 2 OR ...` as `x IN (1, 2, ...)`, which is faster."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from itertools import groupby
 from typing import Any
 
 from peerdisco.dataset.sql.long_lists import ITEMS_MIN
 
-_Tree = dict[str, Any]
+type _Tree = dict[str, Any]
 
 
 def merge_equalities(node: _Tree) -> _Tree | None:

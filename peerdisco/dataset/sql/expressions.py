@@ -4,8 +4,6 @@ This module finds the columns that an expression uses, and rejects constructs th
 evaluate from its own rows, such as subqueries. DuckDB parses and prints the syntax trees.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re
@@ -371,7 +369,7 @@ def substitute_parameter(node: Tree, source: Sql) -> Tree | None:
     value = sorted(value, key=repr) if isinstance(value, set | frozenset) else value
     try:
         return parse_tree(str(duckdb.ConstantExpression(value)))
-    except (duckdb.Error, BadQuery):
+    except duckdb.Error, BadQuery:
         raise BadQuery(
             f"cannot convert the parameter {name}={value!r:.100} to a SQL value"
         ) from None

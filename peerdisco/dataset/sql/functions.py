@@ -4,8 +4,6 @@ The optimizer moves a dataset's filter before other steps only if the filter can
 promises no order of evaluation, so a whole query also moves conditions that rarely fail.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from functools import lru_cache

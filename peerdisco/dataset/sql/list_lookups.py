@@ -11,8 +11,6 @@ item, the list stays, and so does its error. The process that runs a statement r
 and job packs contain only the list.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import threading

@@ -6,8 +6,6 @@ A syntax tree therefore contains the examples, and one string in place of the it
 `list_lookups.py` evaluates such lists.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 from collections import defaultdict

@@ -3,8 +3,6 @@
 The texts contain no constants of the query, because the values of parameters may be secret.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping, Sequence
@@ -28,7 +26,7 @@ _STRING = re.compile(r"'[^']*'")
 _WORD = re.compile(r"\w+")
 TEXT_CHARACTERS_MAX = 200
 
-Operator = dict[str, Any]
+type Operator = dict[str, Any]
 
 
 class Scanned(NamedTuple):

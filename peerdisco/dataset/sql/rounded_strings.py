@@ -4,8 +4,6 @@ DuckDB converts a string constant to the type of the other operand, so `amount >
 integers with 2, and `day < '2026-01-05 12:00'` compares dates with midnight.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from decimal import Decimal

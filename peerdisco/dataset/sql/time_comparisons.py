@@ -4,8 +4,6 @@ SQL drops the offset of `'2026-03-05 02:30+01:00'` if it converts the string to 
 zone. And the condition of a run's interval is exact only for timestamps.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial

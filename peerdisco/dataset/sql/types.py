@@ -5,8 +5,6 @@ after the original type. SQL can move such a value around, and the result type s
 it. `uses.py` rejects SQL that would compute with a hidden value.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Rejects SQL that would give wrong results on a column that DuckDB sees as another type."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import cache
 from itertools import dropwhile

@@ -5,8 +5,6 @@ adds the squared deviations of these means from the overall mean. No step subtra
 of squares, so a large offset in the values costs no more precision than in a single pass.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from peerdisco.dataset.sql.engine import quoted

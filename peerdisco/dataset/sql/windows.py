@@ -3,8 +3,6 @@
 A window needs a shuffle first, so `plan/windows.py` turns each extracted call into a plan step.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Any
 

@@ -5,8 +5,6 @@ time zone, or a map. A column that could lose information this way is called *fr
 function returns such values unchanged, they are taken from the original table.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from importlib import import_module
@@ -321,7 +319,7 @@ def _find_original_rows(
     try:
         value_keys = list(map(_key, values))
         keys = list(map(_key, fresh))
-    except (TypeError, AttributeError, pickle.PicklingError):
+    except TypeError, AttributeError, pickle.PicklingError:
         return None
     by_key = {key: row for row, key in enumerate(keys)}
     if not by_key.keys() >= set(value_keys):

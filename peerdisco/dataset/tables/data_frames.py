@@ -4,8 +4,6 @@ pandas has no JSON type, and does not tell NaN from null. A frame with such colu
 carries their originals in its `attrs`, which pandas copies to the frames that are derived from it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from itertools import count

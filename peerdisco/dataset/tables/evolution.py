@@ -5,8 +5,6 @@ converts the values, and refuses any that would change. Old files are never rewr
 schema is always what `uniting.py` makes of the old files together with the new ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 

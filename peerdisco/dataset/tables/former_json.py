@@ -4,8 +4,6 @@ If the documents of one batch are all alike, they become structs. If those of an
 a common struct would add null keys to both. The column then stays JSON, as it would in one batch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 

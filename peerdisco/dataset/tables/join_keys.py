@@ -4,8 +4,6 @@ This works only for types whose values are equal in Python exactly if they are e
 Floats are left out because of NaN, and all pairs of types that a join would cast inexactly.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 
@@ -50,7 +48,7 @@ def list_keys(columns: Iterable[Any]) -> list[Any] | None:
             if getattr(values.type, "tz", None):  # Python compares times of one zone by the clock.
                 values = values.cast(pa.timestamp(values.type.unit, "UTC"))
             keys.update(values.to_pylist())
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     return sorted(keys)
 

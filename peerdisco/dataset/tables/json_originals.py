@@ -7,8 +7,6 @@ value is compared with its original, and the text is restored once the column's 
 Next: `json_shapes.py`, which chooses that type.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
@@ -211,5 +209,5 @@ def encode_document(value: Any) -> Any:
             return JsonText(text)
     try:
         return JsonText(encode_json(plain))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return value

@@ -5,8 +5,6 @@ shapes are merged. Widening the type row by row would lose information: 1 could 
 later row shows that the field must stay JSON. Shapes can be merged in any order.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

@@ -6,8 +6,6 @@ See `data_frames.py`.
 the columns that it has handed out with values that only their JSON text can restore.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import islice
 from typing import Any

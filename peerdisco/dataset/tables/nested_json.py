@@ -5,8 +5,6 @@ parses such a block, whose structure then widens the type. A parsed column keeps
 later row may show that the column needs the type `json`, which must tell `1` from `1.0`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -102,7 +100,7 @@ def _parse(lines: bytes, data_type: pa.DataType) -> pa.Array | None:
     try:
         array = pa.json.read_json(pa.BufferReader(lines), reading, parsing)[_KEY].combine_chunks()
         array.validate(full=True)  # This finds half of a surrogate pair.
-    except (pa.ArrowException, OverflowError):
+    except pa.ArrowException, OverflowError:
         return None
     return array if _has_plain_floats(array) else None
 

@@ -1,7 +1,5 @@
 """Conversion between rows of Python objects and Arrow tables."""
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Helpers for Arrow schemas: looking up columns, merging schemas, and casting tables."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
 
@@ -23,7 +21,7 @@ FILLER = "peerdisco: no column"
 UNKNOWN = "peerdisco: any column"
 """A marker column for an empty dataset of unknown schema, in which any column name is valid."""
 
-RequiredColumns = Collection[str] | None
+type RequiredColumns = Collection[str] | None
 """The lowercase names of the columns that later steps need, or None for all columns."""
 
 WAS_ENUM = b"peerdisco.enum"

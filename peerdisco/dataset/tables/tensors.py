@@ -4,8 +4,6 @@ The type is that of a stack of these arrays in `map_batches`. If shapes differ, 
 by the rule that also merges the types of different tasks, so the division into tasks has no effect.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from itertools import chain

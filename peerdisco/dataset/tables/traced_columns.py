@@ -4,8 +4,6 @@ The function may drop, repeat and reorder rows, so a value is recognized by its 
 of its row, or by its content.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property

@@ -3,8 +3,6 @@
 See `json_originals.py`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import repeat

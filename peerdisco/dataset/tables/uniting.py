@@ -1,7 +1,5 @@
 """Merging of the schemas of several Parquet files, for reading a table or appending to it."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Collection, Sequence
 

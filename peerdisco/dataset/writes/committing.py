@@ -3,8 +3,6 @@
 Next: `execution/folders.py` for the tasks, and `peerdisco/spec/table_changes.py` for the commit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

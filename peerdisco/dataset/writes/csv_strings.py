@@ -5,8 +5,6 @@ that number to the table's string would store another code. So the column is rea
 Where that might change the meaning of the query, `Evolution.string_columns` refuses the numbers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from operator import attrgetter
 

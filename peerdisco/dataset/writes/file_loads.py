@@ -6,8 +6,6 @@ new rows are stored and checked first, because any step may have changed the col
 files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial

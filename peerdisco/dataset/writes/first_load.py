@@ -6,8 +6,6 @@ recognized in the tag's history by a suffix of their names, which stands for the
 parts contain no other rows, because these jobs obeyed the same rule.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from peerdisco.client.cluster import Cluster

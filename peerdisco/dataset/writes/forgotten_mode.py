@@ -3,8 +3,6 @@
 Next: `peerdisco/client/jobs/write_modes.py`, which other jobs use too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 

@@ -1,7 +1,5 @@
 """The jobs of a write that first stores its new rows, and then applies them to the target."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any

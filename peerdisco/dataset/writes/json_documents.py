@@ -4,8 +4,6 @@ Type inference would merge them into one struct type, which adds the keys of oth
 and turns integers into floats. So they are encoded as JSON before their type is inferred.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from dataclasses import replace
 

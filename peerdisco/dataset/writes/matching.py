@@ -1,7 +1,5 @@
 """Finding the rows that an upsert or `replace_where` replaces, and the files that hold them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -25,7 +23,7 @@ from peerdisco.dataset.tables.schemas import HIDDEN, find_field, lowercase_names
 from peerdisco.dataset.writes.table import Table
 from peerdisco.errors import BadQuery
 
-Compute = Callable[[Node], pa.Table]
+type Compute = Callable[[Node], pa.Table]
 """A callback that runs a query with a small result, and returns that result as a table."""
 
 _COUNT = HIDDEN + "rows"

@@ -11,8 +11,6 @@ A coordinator cannot read Parquet, so it refuses the commit if any part was adde
 affected folders. The client then looks into those parts. If none can match, it repeats step 4.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Warnings about writes that succeed, but may not do what the user intended."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pyarrow as pa

@@ -3,8 +3,6 @@
 The new rows determine which partitions are replaced, so they are stored first, as in a merge.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any

@@ -9,8 +9,6 @@ Nothing shows whether any other `replace_where`, or a `replace_partitions`, remo
 its interval. Such a write may therefore remove only the rows that the same run has written.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterable

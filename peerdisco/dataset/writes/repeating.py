@@ -1,7 +1,5 @@
 """Detects whether a later run of a schedule would duplicate the rows of a write."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Validation of the arguments of `Dataset.write`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass

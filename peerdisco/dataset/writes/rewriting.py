@@ -3,8 +3,6 @@
 `peerdisco/client/steps/rewrites.py` explains why every other such write can hold a schedule.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from peerdisco.client.steps.rewrites import was_read

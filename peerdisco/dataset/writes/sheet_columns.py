@@ -1,7 +1,5 @@
 """Decides how the columns of a result are stored in a sheet, so that no value changes."""
 
-from __future__ import annotations
-
 from datetime import date
 from decimal import Decimal
 from typing import Any

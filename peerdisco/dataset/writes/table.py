@@ -1,7 +1,5 @@
 """The current files and schema of the table that a write changes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial

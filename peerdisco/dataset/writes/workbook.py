@@ -1,7 +1,5 @@
 """Saves the result of a query as an Excel workbook with one sheet, through XlsxWriter."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from decimal import DefaultContext, localcontext

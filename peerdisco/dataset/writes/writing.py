@@ -4,8 +4,6 @@
 `committing.py` runs the job.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import os
 from collections.abc import Mapping, Sequence

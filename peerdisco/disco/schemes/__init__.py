@@ -3,8 +3,6 @@
 Disco's submodules, such as `disco.schemes.scheme_http`, are all aliases of this module.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import IO, Any
 

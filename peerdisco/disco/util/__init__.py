@@ -1,7 +1,5 @@
 """Disco's helper functions."""
 
-from __future__ import annotations
-
 import hashlib
 import random
 from collections.abc import Callable, Iterable, Iterator

@@ -4,8 +4,6 @@ Such a record is a key, the byte 255, the pickled value with bytes 0 and 255 esc
 0.
 """
 
-from __future__ import annotations
-
 import heapq
 import os
 import pickle
@@ -125,7 +123,7 @@ def _directory(filename: str) -> str:
 def _pickle(element: Any) -> bytes:
     try:
         return pickle.dumps(element, -1)
-    except (pickle.PicklingError, AttributeError):  # pickle cannot import the element's class
+    except pickle.PicklingError, AttributeError:  # pickle cannot import the element's class
         return bytes(cloudpickle.dumps(element))
 
 

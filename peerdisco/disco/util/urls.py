@@ -1,7 +1,5 @@
 """Splits and joins URLs as Disco did."""
 
-from __future__ import annotations
-
 import os
 from typing import Any, Self
 

@@ -3,8 +3,6 @@
 A job whose worker overrides no node-side method runs as a native job. `stages.py` runs all others.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterable, Iterator, Mapping

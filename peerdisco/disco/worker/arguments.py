@@ -1,7 +1,5 @@
 """Translates the arguments of a Disco job to those of `peerdisco.Job.run`."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from copy import copy

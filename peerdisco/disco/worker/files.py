@@ -1,14 +1,12 @@
 """Wraps the file that a user's own reader receives, adding Disco's `len()` and `url`."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from peerdisco.functions import task_input_stream
 
-Stream = Callable[..., Any]
+type Stream = Callable[..., Any]
 
 
 class _Described:

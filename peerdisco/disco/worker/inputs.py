@@ -1,7 +1,5 @@
 """Disco's input classes, with which a program can read inputs by URL outside a job."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice, zip_longest

@@ -1,7 +1,5 @@
 """Task outputs, for Disco workers that write their records directly."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from peerdisco.disco.error import DiscoError

@@ -5,8 +5,6 @@ def map(self, worker, task, **jobargs):
         worker.output(task, 0).add(entry, 1)
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from peerdisco.disco import worker

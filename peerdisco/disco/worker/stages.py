@@ -3,8 +3,6 @@
 Such a job runs as a pipeline whose stages call these methods.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Any

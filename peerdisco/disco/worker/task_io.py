@@ -1,7 +1,5 @@
 """Disco's readers and streams. They yield lines as bytes, as Disco does under Python 3."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, BinaryIO

@@ -5,8 +5,6 @@ installed there. Instead, a `.pth` file points to a copy of the running peerdisc
 the node does not require rebuilding its environments.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import os

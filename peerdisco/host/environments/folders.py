@@ -14,8 +14,6 @@ node that finds an unfinished folder at startup deletes the cache as well.
 Methods that are marked "Blocks" may take long, and should run in a thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import logging
@@ -47,7 +45,7 @@ which matters because each trim also empties uv's cache."""
 _GARBAGE = "old-"
 _NO_PROJECT = "# uv looks no further for the settings of a project.\n[tool.uv.workspace]\n"
 
-_Sizes = dict[int, int]
+type _Sizes = dict[int, int]
 """File sizes in bytes by inode number, so that hard links count once."""
 
 

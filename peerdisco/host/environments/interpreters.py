@@ -4,8 +4,6 @@
 and because it gives up at the first shim that fails.
 """
 
-from __future__ import annotations
-
 import asyncio
 import glob
 import os

@@ -3,8 +3,6 @@
 They therefore need not be downloaded from a package index.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Mapping
@@ -18,7 +16,7 @@ from peerdisco.program.distributions import normalise_name
 from peerdisco.program.libraries import with_requirements
 from peerdisco.program.minimum_versions import WORKERS_NEED
 
-Files = list[metadata.PackagePath]
+type Files = list[metadata.PackagePath]
 
 
 def libraries_of_workers(python: str) -> dict[str, Files]:

@@ -1,7 +1,5 @@
 """Runs the subprocesses of a build, collects their output, and ensures they die with the node."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -7,8 +7,6 @@ An environment can be in several of these states at once:
 - It is *in use* while a job holds it or it is being prepared. It is then never removed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator

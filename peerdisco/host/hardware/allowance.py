@@ -5,8 +5,6 @@ Both cgroup v1 and v2 are supported. The CPU affinity mask is not enough, becaus
 cores but no quotas. Tests pass a folder as `machine`, in place of the file system's root.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

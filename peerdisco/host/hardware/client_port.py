@@ -5,8 +5,6 @@ as a VPN's, cannot be passed on, because the joining machine has another. That p
 `--http via=10.8.0.1:8989`, which means "this machine's address in the network of 10.8.0.1".
 """
 
-from __future__ import annotations
-
 import ipaddress
 import logging
 import socket

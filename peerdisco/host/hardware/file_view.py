@@ -1,7 +1,5 @@
 """Tells whether two processes see the same files."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 from pathlib import Path

@@ -4,8 +4,6 @@ Memory that the kernel can reclaim, such as the page cache, counts as free. Thes
 called in the event loop: their files involve no disk, and a thread might report too late.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import stat

@@ -1,7 +1,5 @@
 """Finds the NVIDIA GPUs that this process may use, without a library or a running driver."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

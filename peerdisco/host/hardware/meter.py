@@ -4,8 +4,6 @@ Measurements are taken on request, in a thread. The CPU time of a process that h
 counts, because the system adds it to the children's time of the parent that waited for it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os
@@ -73,7 +71,7 @@ class HostMeter:
             memory = psutil.virtual_memory()
             daemon_bytes = daemon.memory_info().rss
             tasks_cpu_s, tasks_bytes = self._tree.measure(tuple(self._movers))
-        except (psutil.Error, OSError):  # there is no /proc, or no free descriptor
+        except psutil.Error, OSError:  # there is no /proc, or no free descriptor
             return self._latest
         return MachineUsage(
             node_cpu_s=time.process_time() + self._tree.movers_cpu_s,
@@ -132,7 +130,7 @@ class ProcessTree:
         for process in list(self._descendants.values()):
             try:
                 seconds, resident_bytes = _measure_process(process)
-            except (psutil.Error, OSError):
+            except psutil.Error, OSError:
                 is_complete = False
                 self._descendants.pop(process.pid, None)
                 continue

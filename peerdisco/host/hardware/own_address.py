@@ -4,8 +4,6 @@ That address depends on the route to those nodes. Connecting a datagram socket c
 route without sending anything.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ipaddress

@@ -1,7 +1,5 @@
 """Describes this machine's platform. Nodes announce it, so that clients can choose wheels."""
 
-from __future__ import annotations
-
 import os
 import platform
 import sys

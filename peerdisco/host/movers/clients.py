@@ -5,8 +5,6 @@ which the mover stops, so the mover must count every byte. The mover must also l
 non-blocking mode, because both processes share that mode.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import time

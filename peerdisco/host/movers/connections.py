@@ -8,21 +8,16 @@ In the new session, a request is a list of file ranges, and the response is thei
 error closes the connection.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 import threading
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from typing import TypeVar
 from weakref import WeakValueDictionary
 
 from peerdisco.host.movers.messages import Source
 from peerdisco_common.codec import LENGTH, decode
-
-T = TypeVar("T")
 
 REQUEST = b"GET /mover HTTP/1.1\r\nHost: peer\r\n\r\n"
 ACCEPTED = b"HTTP/1.1 101 "
@@ -149,7 +144,7 @@ class Connections:
             return self._context.wrap_socket(plain, server_hostname=source.name)
 
 
-def receive(connection: socket.socket, kind: type[T]) -> T:
+def receive[T](connection: socket.socket, kind: type[T]) -> T:
     """Read one length-prefixed message of type `kind`. Raises OSError or BadMessage."""
     header = memoryview(bytearray(LENGTH.size))
     fill(connection, header)

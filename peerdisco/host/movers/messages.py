@@ -11,8 +11,6 @@ the daemon send the order. If the mover dies before that, the daemon knows that 
 untouched and can still use it.
 """
 
-from __future__ import annotations
-
 from peerdisco.spec.messages.bundle_messages import Member
 from peerdisco.spec.shuffle.moves import FileRange, WebRange
 from peerdisco_common.codec import Message

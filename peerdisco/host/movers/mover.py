@@ -7,8 +7,6 @@ decisions, and neither creates nor syncs data files. It exits when the daemon cl
 socket DESCRIPTOR. If an OSError ends the mover, its exit status is the error number.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import socket
@@ -54,9 +52,9 @@ SWITCH_S = 0.0002
 """Python's thread switch interval. It is short so that a merge does not starve the transfers, which
 need the GIL for every 16 KiB of TLS."""
 
-Read = Callable[[str, int, memoryview], None]
+type Read = Callable[[str, int, memoryview], None]
 """A function that fills a buffer from the file at a path, starting at an offset."""
-Write = Callable[[memoryview], None]
+type Write = Callable[[memoryview], None]
 """A function that consumes the next piece of an order's data, and records the progress."""
 
 
@@ -262,7 +260,7 @@ def _receive(order: Receive, client: Client, write: Write, reports: Reports) -> 
             for count in client.receive(piece[filled:]):
                 filled += count
             write(piece)
-        except (OSError, ClientStopped):
+        except OSError, ClientStopped:
             # These bytes cannot be read from the client again, so the daemon needs them back.
             reports.rest = b"".join((piece[:filled], head))
             raise

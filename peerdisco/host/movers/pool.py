@@ -3,8 +3,6 @@
 The pool grows with the load, and stops processes that are idle or hung.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
@@ -101,7 +99,7 @@ class HostMovers:
         ranges: Sequence[FileRange],
         target: FileWriter | asyncio.Transport | None,
         hashes: Sequence[bytes] = (),
-    ) -> AsyncGenerator[int, None]:
+    ) -> AsyncGenerator[int]:
         client = target if isinstance(target, asyncio.Transport) else None
         file = None if isinstance(target, asyncio.Transport) else target
 
@@ -124,7 +122,7 @@ class HostMovers:
 
     async def receive(
         self, client: asyncio.Transport, head: bytes, size: int, file: FileWriter
-    ) -> AsyncGenerator[Written | bytes, None]:
+    ) -> AsyncGenerator[Written | bytes]:
         rest = head  # if no report arrives, the caller still has to write all of `head`
         make_order = partial(Receive, head, size)
         async with aclosing(self._order(self._peers.me, make_order, file, client)) as reports:
@@ -135,7 +133,7 @@ class HostMovers:
         if rest:
             yield rest
 
-    async def fetch(self, wanted: WebRange, file: FileWriter) -> AsyncGenerator[int, None]:
+    async def fetch(self, wanted: WebRange, file: FileWriter) -> AsyncGenerator[int]:
         async with aclosing(self._order(self._peers.me, partial(Fetch, wanted), file)) as reports:
             async for report in reports:
                 await file.skip(report.size)
@@ -163,7 +161,7 @@ class HostMovers:
         make_order: Callable[[int], Order],
         file: FileWriter | None = None,
         client: asyncio.Transport | None = None,
-    ) -> AsyncGenerator[Report, None]:
+    ) -> AsyncGenerator[Report]:
         """Run a transfer in a mover (data transfer process), and yield its progress reports.
 
         After a failure, the reports simply end. `make_order` builds the request from the file's
@@ -343,7 +341,7 @@ class _Process:
 
     async def order(
         self, order: Order, descriptors: Sequence[int], loan: _Loan
-    ) -> AsyncGenerator[Report, None]:
+    ) -> AsyncGenerator[Report]:
         """Send a transfer request to the process, and yield its progress reports.
 
         Raises OSError if the process fails or stalls.

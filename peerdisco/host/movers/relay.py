@@ -5,8 +5,6 @@ The plaintext is forwarded to the daemon.
 `node/api/storage/relays.py` has the daemon's side, and explains how a client requests a relay.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import ssl
@@ -16,7 +14,7 @@ BUFFER_BYTES = 256 << 10
 SILENT_S = 3700.0
 """A connection is closed after this long without traffic. All of the daemon's timeouts are less."""
 
-Awaited = tuple[socket.socket, int]
+type Awaited = tuple[socket.socket, int]
 """A socket and the `poll` event that one direction of the relay is waiting for."""
 
 
@@ -81,7 +79,7 @@ class _Direction:
             while self._unsent:
                 count = self._target.send(self._unsent)
                 self._unsent = self._unsent[count:]
-        except (BlockingIOError, ssl.SSLWantWriteError):
+        except BlockingIOError, ssl.SSLWantWriteError:
             return self._target, select.POLLOUT
         except ssl.SSLWantReadError:
             return self._target, select.POLLIN
@@ -102,7 +100,7 @@ class _Direction:
                 count = self._source.recv_into(self._buffer[size:])
                 size += count
                 self._has_ended = not count
-        except (BlockingIOError, ssl.SSLWantReadError):
+        except BlockingIOError, ssl.SSLWantReadError:
             return self._source, select.POLLIN
         except ssl.SSLWantWriteError:
             return self._source, select.POLLOUT

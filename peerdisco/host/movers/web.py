@@ -4,8 +4,6 @@ A mover follows no redirects and never retries. It leaves anything unexpected to
 (`peerdisco/node/runner/http.py`).
 """
 
-from __future__ import annotations
-
 import http.client
 import ssl
 from collections.abc import Generator
@@ -17,7 +15,7 @@ from urllib.parse import urlsplit
 from peerdisco.spec.shuffle.moves import PIECE_BYTES, WebRange
 
 
-def download_range(wanted: WebRange, timeout_s: float) -> Generator[memoryview, None, None]:
+def download_range(wanted: WebRange, timeout_s: float) -> Generator[memoryview]:
     """Download a byte range from a web server, and yield it in pieces. Raises OSError.
 
     The pieces share one buffer, so each overwrites the previous piece.

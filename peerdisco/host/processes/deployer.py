@@ -3,8 +3,6 @@
 A process's output goes to an anonymous temporary file, which is read on request.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

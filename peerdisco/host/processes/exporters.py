@@ -1,7 +1,5 @@
 """Starts exporters: the short-lived processes that make previews and downloads (`exporter/`)."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import AsyncIterator
@@ -29,7 +27,7 @@ class HostExporter:
         try:
             (size,) = LENGTH.unpack(await self._reader.readexactly(LENGTH.size))
             return await self._reader.readexactly(size) if size <= FRAME_BYTES_MAX else None
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             return None
 
 

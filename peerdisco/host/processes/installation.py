@@ -6,8 +6,6 @@ and import hooks are set up only when an interpreter starts. It therefore runs a
 searched folders changes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import platform

@@ -3,8 +3,6 @@
 This takes seconds, so `deploy/pack.py` does the work in a child process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import tempfile
@@ -15,7 +13,7 @@ PIECE_BYTES = 1 << 18
 ERROR_BYTES_MAX = 4096
 
 
-async def pack_installer() -> AsyncGenerator[bytes, None]:
+async def pack_installer() -> AsyncGenerator[bytes]:
     """Package the running peerdisco for another machine, and yield it in pieces. Raises OSError."""
     with (
         tempfile.TemporaryDirectory(prefix="peerdisco-installer-") as folder,

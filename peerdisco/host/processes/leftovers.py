@@ -6,8 +6,6 @@ their node. The node kills all processes with its marker when it notices that th
 and again before it starts a new parent.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -4,8 +4,6 @@ A process that the OOM killer ends looks like any other process that received SI
 rose during its lifetime, the node assumes that it ran out of memory.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 COUNTER_FILES = {"": "memory.events", "memory": "memory.oom_control"}

@@ -8,8 +8,6 @@ The parent adopts and kills orphans. If the parent itself is killed, the node ki
 processes (`leftovers.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

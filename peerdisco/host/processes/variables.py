@@ -1,7 +1,5 @@
 """Builds the environment variables of workers and of the node's other Python subprocesses."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from pathlib import Path

@@ -4,8 +4,6 @@ Blocking calls run in a small thread pool, so that several syncs can be in fligh
 fsyncs finish almost as fast as one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -18,14 +16,11 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TypeVar
 
 from peerdisco.host.storage.reserve import Reserve
 from peerdisco.machine import Space
 from peerdisco.security.private_dirs import make_private
 from peerdisco.spec.disk_space import NO_SPACE, check_space
-
-T = TypeVar("T")
 
 THREADS_MAX = 8
 TEMPORARY_SUFFIX = ".new"
@@ -128,7 +123,7 @@ class HostDisk:
         """Join a relative path to the root. Raises ValueError unless it lies below the root."""
         return self._root / _checked(path)
 
-    def run_in_thread(self, function: Callable[..., T], *arguments: object) -> asyncio.Future[T]:
+    def run_in_thread[T](self, function: Callable[..., T], *arguments: object) -> asyncio.Future[T]:
         """Call a blocking function in one of the disk's threads."""
         return asyncio.get_running_loop().run_in_executor(self._threads, function, *arguments)
 

@@ -3,8 +3,6 @@
 Only one program at a time can use the tags of such a node, but all programs share these files.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import tempfile

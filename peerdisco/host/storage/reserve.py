@@ -5,8 +5,6 @@ retried. Once there is free space, the file grows again. `peerdisco/spec/disk_sp
 the reserve is needed, and sets its size.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

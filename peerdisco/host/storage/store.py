@@ -9,8 +9,6 @@ Checkpoints run in a second thread where that is safe, so that commits need not 
 No other module uses SQL, so the simulator has to imitate only an ordered map.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools
@@ -23,13 +21,10 @@ import sys
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
-from typing import TypeVar
 
 from peerdisco.host.storage.reserve import Reserve
 from peerdisco.machine import CorruptStore, Write
 from peerdisco.spec.disk_space import margin_of
-
-T = TypeVar("T")
 
 logger = logging.getLogger(__name__)
 
@@ -209,7 +204,7 @@ class SqliteStore:
             logger.critical("store_poisoned error=%s", self._failure)
         return self._failure
 
-    def _with_reserve(
+    def _with_reserve[T](
         self,
         function: Callable[..., T],
         *arguments: object,

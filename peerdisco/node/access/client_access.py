@@ -5,8 +5,6 @@ Any node can therefore verify a token, and only needs `token_list.py` to learn o
 purpose for which the grant was signed determines what the token allows.
 """
 
-from __future__ import annotations
-
 import hmac
 import math
 from collections.abc import Callable, Sequence

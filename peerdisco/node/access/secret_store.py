@@ -7,8 +7,6 @@ register. Backups copy only tags, so they contain no secrets. `runner/job_variab
 values to a job's processes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

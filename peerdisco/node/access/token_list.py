@@ -8,8 +8,6 @@ If the register cannot be read, a *strict* token is refused once the copy is old
 Any other token is accepted unless this node already knows that it was revoked.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

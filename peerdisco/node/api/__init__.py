@@ -10,12 +10,9 @@ beside it take plain arguments, so that the web UI and Disco's API can call them
 `client_ports.py` registers the routes with the web server, and `openapi/` describes them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from collections.abc import Callable
-from typing import TypeVar
 
 from peerdisco.config import NodeConfig
 from peerdisco.machine import Machine, with_overrides
@@ -81,8 +78,6 @@ from peerdisco.node.status.usage import UsageReader
 from peerdisco_dht import Storage
 from peerdisco_gossip import Membership
 from peerdisco_webui.http.routes import Route, list_routes
-
-R = TypeVar("R")
 
 
 class Api:
@@ -185,7 +180,7 @@ class Api:
         )
         return restricted
 
-    def _add(self, resource: R) -> R:
+    def _add[R](self, resource: R) -> R:
         self._routes += list_routes(resource)
         return resource
 

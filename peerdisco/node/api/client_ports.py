@@ -5,8 +5,6 @@ identifies them by their operating system user. Remote Disco clients need a seco
 opened only if the operator trusts the network.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import AsyncIterator, Collection
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -4,8 +4,6 @@ Only a client that offers to try another node is refused. Any other client may k
 address, and a fault may be a false alarm, so such a client is served as well as possible.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable
 

@@ -7,8 +7,6 @@ and uses no slot. It requests its input with `Open` and `Read` messages, and ret
 The routes are in `exports.py`, and the exporter itself is in `peerdisco/exporter/`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -4,8 +4,6 @@ This module determines which data a request refers to, and checks that the calle
 `exporting.py` then reads and converts the data.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

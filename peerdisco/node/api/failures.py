@@ -1,7 +1,5 @@
 """Converts the errors of the storage layer into API errors, which have an HTTP status."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import AsyncIterator, Callable, Iterator

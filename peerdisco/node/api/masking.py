@@ -5,8 +5,6 @@ its own strings. Harmless query parameters remain visible, because they may be t
 between two inputs.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 
@@ -14,7 +12,7 @@ from aiohttp import web
 
 from peerdisco_webui.http.security import may_write
 
-Mask = Callable[[str], str]
+type Mask = Callable[[str], str]
 
 MASK = "***"
 PLAIN_CHARACTERS_MAX = 15

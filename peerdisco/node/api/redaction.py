@@ -4,14 +4,12 @@ A string, a mapping or bytes in a response is removed unless this module lists i
 response to a read-only token passes through `redact`, and so does the data of its web pages.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import re
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
 from aiohttp import web
@@ -22,8 +20,6 @@ from peerdisco_common.urls import HIDDEN_URL
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access, may_write
 from peerdisco_webui.http.wire import JSON_VALUE
-
-T = TypeVar("T")
 
 SHELL_FUNCTION = "sh"
 """The `function` of a job of `peerdisco map`, whose results include the commands' error output."""
@@ -138,7 +134,7 @@ _SAFE_PARTS: Mapping[type, Callable[[Any], dict[str, object]]] = {
 """For each message, a function that returns the safe parts of the fields that may quote a task."""
 
 
-def redact(value: T) -> T:
+def redact[T](value: T) -> T:
     """Return a copy of a REST message with only what a read-only token may see."""
     return cast("T", _redact(value))
 
@@ -165,7 +161,7 @@ def _hide_blobs(value: object) -> object:
     return _BLOB_ID.sub("…", value) if isinstance(value, str) else value
 
 
-def redact_for(request: web.Request, value: T) -> T:
+def redact_for[T](request: web.Request, value: T) -> T:
     """Return what the sender of a request may see of a REST message."""
     return value if may_write(request) else redact(value)
 

@@ -1,7 +1,5 @@
 """The errors that requests about jobs can raise. This module is pure."""
 
-from __future__ import annotations
-
 from peerdisco.errors import PeerdiscoError, TimedOut
 
 

@@ -8,8 +8,6 @@ same way, keepers can make a purge leave a job's files in its output directory
 (`output_folders.py`).
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from peerdisco.messages import JobSpec

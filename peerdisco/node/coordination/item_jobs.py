@@ -1,7 +1,5 @@
 """`ItemJobs`: adds function calls (items) to map jobs, and reads their results."""
 
-from __future__ import annotations
-
 from peerdisco.node.coordination import calls
 from peerdisco.node.coordination.errors import JobOver, JobRefused
 from peerdisco.node.coordination.jobs import Jobs

@@ -8,8 +8,6 @@ when it is notified that the job is over, or when a periodic sweep reads that in
 restart, it reads each record before it reopens the group.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import logging
@@ -19,7 +17,6 @@ from dataclasses import dataclass, field
 
 from peerdisco.messages import JobSpec
 from peerdisco.node.coordination import calls
-from peerdisco.node.coordination.calls import J
 from peerdisco.node.coordination.catalog.job_records import PREFIX, JobRecords
 from peerdisco.node.coordination.catalog.known_names import RecentChanges
 from peerdisco.node.coordination.catalog.quiet_nodes import next_report
@@ -53,7 +50,7 @@ from peerdisco.node.coordination.voterless import VoterlessJobs
 from peerdisco.spec.messages.task_messages import ErrorKind, TaskError
 from peerdisco_common.background import Bell, Spawn, background, each
 from peerdisco_common.bounded import BoundedDict
-from peerdisco_dht.calls import A, Method, Nothing, Q
+from peerdisco_dht.calls import Method, Nothing
 from peerdisco_election import CorruptLog, Group
 
 logger = logging.getLogger(__name__)
@@ -417,7 +414,7 @@ class JobGroups:
             # Leave only after notifying, or the other voters would elect a new leader meanwhile.
             await self.over(hosted.job, may_keep=request.may_keep)
 
-    async def _notify(self, node: str, method: Method[Q, A], request: Q) -> None:
+    async def _notify[Q, A](self, node: str, method: Method[Q, A], request: Q) -> None:
         await calls.notify(self._ports.rpc, node, method, request, self._config.call_timeout_s)
 
     def _leader_changed(self, hosted: _HostedGroup) -> None:
@@ -520,7 +517,7 @@ class JobGroups:
     async def _describe(self, request: DescriptionRequest) -> Description:
         return describe_spec(self._hosted[request.job].replica.state.spec, request)
 
-    def _serve_as_coordinator(
+    def _serve_as_coordinator[J: JobRequest, A](
         self, method: Method[J, A], handler: Callable[[Coordinator, str, J], Awaitable[A]]
     ) -> None:
         """Register an RPC handler for requests to a job's coordinator.

@@ -8,14 +8,12 @@ A job is *lost* if most of its voters were removed from the cluster or have been
 `voters_lost_s`. Requests for a lost job fail without waiting for the deadline.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from peerdisco.node.coordination.calls import HEARTBEAT, KILL, J, unpack_body
+from peerdisco.node.coordination.calls import HEARTBEAT, KILL, unpack_body
 from peerdisco.node.coordination.catalog.job_records import PREFIX, JobRecords
 from peerdisco.node.coordination.errors import (
     JobLost,
@@ -29,12 +27,13 @@ from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.state.messages import (
     Heartbeat,
     HeartbeatResponse,
+    JobRequest,
     Response,
     ResponseCode,
 )
 from peerdisco.node.coordination.state.record_messages import RecordState
 from peerdisco_common.codec import BadMessage, decode, encode
-from peerdisco_dht.calls import A, Method
+from peerdisco_dht.calls import Method
 
 logger = logging.getLogger(__name__)
 
@@ -67,7 +66,7 @@ class LeaderClient:
         self._job_records = JobRecords(ports.registers, config.wire)
         self._started_at = asyncio.get_running_loop().time()
 
-    async def call(
+    async def call[J: JobRequest, A](
         self,
         method: Method[J, A],
         request: J,
@@ -117,7 +116,7 @@ class LeaderClient:
             call_timeout_s=2 * self._config.commit_timeout_s,
         )
 
-    async def _call_until_deadline(
+    async def _call_until_deadline[J: JobRequest, A](
         self,
         job: str,
         method: Method[J, A],

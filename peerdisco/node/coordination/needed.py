@@ -6,8 +6,6 @@ inputs of a job that is not archived yet, the job that it resumes, and tag entri
 job.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from urllib.parse import unquote

@@ -5,8 +5,6 @@ no node succeeds, the purge continues anyway, because a store that no longer exi
 job impossible to purge. The next commit into that directory removes the files.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
@@ -37,7 +35,7 @@ WAIT_S = 10.0
 """How long a purge waits for the removal. After that, the removal continues in the background."""
 CALL_S = 2 * WAIT_S
 
-ReadJob = Callable[[str], Awaitable[tuple[JobSpec | None, bytes]]]
+type ReadJob = Callable[[str], Awaitable[tuple[JobSpec | None, bytes]]]
 """A function that returns the specification and the pack of an archived job."""
 
 

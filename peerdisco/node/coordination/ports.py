@@ -1,7 +1,5 @@
 """`Ports`: the node components that job coordination uses, and the errors that they raise."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass

@@ -8,8 +8,6 @@ workers. After such a restart, every entry and snapshot therefore tells old vote
 died, and carries the real contents in an extra field that they skip.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 

@@ -7,8 +7,6 @@ A purge cannot be undone, so a sweep is cautious. It purges nothing unless it ca
 knows which of them are still needed (`needed.py`), and has no reason to distrust the clocks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence

@@ -4,8 +4,6 @@ This closes the run's journal, stops the jobs that it started, and performs the 
 deferred.
 """
 
-from __future__ import annotations
-
 from base64 import b64encode
 from contextlib import suppress
 from functools import partial

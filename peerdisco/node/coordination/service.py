@@ -1,7 +1,5 @@
 """`Coordination`: assembles the components of this package for one node."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

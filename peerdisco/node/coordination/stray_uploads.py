@@ -4,8 +4,6 @@ A client tags its uploads just before it submits their job. If it dies in betwee
 whose purge would delete them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

@@ -7,8 +7,6 @@ The job continues if its voters return. Once they count as lost (`leader_client.
 the job fail with `JobLost`, and a kill ends the job without involving its group.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -15,8 +15,6 @@ The next leader completes an unfinished change. A voter that was replaced while 
 the record when it returns, and deletes its copy of the group.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -5,8 +5,6 @@ cluster cannot connect back. As a member, it would store nothing, and other node
 its tasks' outputs. A new node therefore asks its seeds to call back before it joins the gossip.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 `host/hardware/own_address.py` finds the address with which a node starts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

@@ -7,8 +7,6 @@ so that the next start can complete a change that a power failure has interrupte
 `joining.py` obtains the new cluster's secret, and `seed_joiner.py` finds its members.
 """
 
-from __future__ import annotations
-
 from peerdisco.errors import ConfigurationError, JoinRefused
 from peerdisco.machine import Disk, Machine, MetadataStore
 from peerdisco.node.joining.forgotten import FORGOTTEN_PATH

@@ -6,8 +6,6 @@ the cluster only if no seed has a layout. Without that check, a first node that 
 would found a second cluster beside the existing one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Raft and the registers never depend on wall time, but the expiry of tokens, leas
 does. `peerdisco status` therefore names any node whose clock is wrong.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence
@@ -79,7 +77,7 @@ class ClockCheck:
         try:
             response = await self._peers.call(node, METHOD, b"", timeout=TIMEOUT_S)
             return (asked_at + self._wall_time()) / 2 - decode(response, Reading).wall_time
-        except (OSError, BadMessage):
+        except OSError, BadMessage:
             return None
 
     async def _on_request(self, _: str, __: bytes) -> bytes:

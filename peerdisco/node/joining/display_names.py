@@ -5,8 +5,6 @@ the nodes in the layout are therefore saved on disk. The names of other recent n
 because a job's page shows where each attempt has run.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

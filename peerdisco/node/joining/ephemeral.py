@@ -5,8 +5,6 @@ announces that it is ephemeral (`status/facts.py`). Other nodes then never choos
 as a replica, and gossip forgets it soon after it has gone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

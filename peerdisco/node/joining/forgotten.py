@@ -4,8 +4,6 @@ Gossip forgets a dead member after a day. If a network partition lasts longer, t
 never meet again unless a seed is on the other side, and a split cluster would stay unnoticed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 

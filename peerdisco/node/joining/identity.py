@@ -6,8 +6,6 @@ depends on the machine's name or address, so a new machine can take over a lost 
 without being mistaken for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

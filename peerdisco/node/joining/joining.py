@@ -13,8 +13,6 @@ secret.
 An impostor therefore never sees the grant, and a node with an expired grant never sees the secret.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -267,7 +265,7 @@ async def _fetch_authority(session: aiohttp.ClientSession, base: str) -> bytes:
         async with session.get(url, ssl=False, allow_redirects=False) as response:
             certificate = await _read_body(response.content)
         x509.load_der_x509_certificate(certificate)
-    except (aiohttp.ClientSSLError, aiohttp.ClientResponseError, ValueError):
+    except aiohttp.ClientSSLError, aiohttp.ClientResponseError, ValueError:
         raise _WrongPort from None
     return certificate
 

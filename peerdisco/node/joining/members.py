@@ -4,8 +4,6 @@ Gossip knows which nodes are alive, and the layout knows which nodes store data.
 combine both sources, so that the other components need to know neither.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from peerdisco.jobpack import python_order, runs_on

@@ -3,8 +3,6 @@
 A name may stand for many nodes, and its addresses may change, so nothing is cached.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import socket

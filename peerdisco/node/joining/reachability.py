@@ -4,8 +4,6 @@ Joining uses TCP, gossip uses UDP. If a firewall allowed only TCP, the new membe
 declared dead, so a joining node checks UDP first and can name the problem.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from peerdisco.node.joining.names import resolve_all

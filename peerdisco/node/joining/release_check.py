@@ -1,7 +1,5 @@
 """Stops a node whose cluster still runs a release that is too old (see `status/outdated.py`)."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

@@ -6,8 +6,6 @@ been a member before also knows the saved addresses of the other members. Such a
 up, because after a power cut it may simply be the first node to return.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -7,8 +7,6 @@ advances the cursors and fills the outbox in one step, and the result is stored 
 compare-and-set. Each event therefore enters the outbox exactly once, whichever node fails.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import takewhile

@@ -1,7 +1,5 @@
 """Builds the request that each kind of service expects for a notification."""
 
-from __future__ import annotations
-
 from yarl import URL
 
 from peerdisco.node.notifications.core import State

@@ -4,8 +4,6 @@ The node that sends the notifications checks them, and publishes the result by g
 then report them in `peerdisco status` without a request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Iterable, Sequence

@@ -4,8 +4,6 @@ The messages of aiohttp and OpenSSL quote URLs and hosts, and a response may ech
 failure is therefore described only by fixed words and by numbers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -4,8 +4,6 @@ A message leaves the outbox only after the webhook has accepted it. If the sendi
 between, its successor sends the message again, with the same ID.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

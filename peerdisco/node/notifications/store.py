@@ -4,8 +4,6 @@ The state consists of the webhook's settings, the record of which events were al
 the queue of undelivered messages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from peerdisco.node.notifications.core import State

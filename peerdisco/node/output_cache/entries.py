@@ -12,8 +12,6 @@ that finds a tag to consist mostly of obsolete rows.
 Each node has one `EntryTags`, which coordination receives as `Ports.entries`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress

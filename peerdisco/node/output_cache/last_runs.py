@@ -4,8 +4,6 @@ A stage's *recipe* is its fingerprint, which consists of named parts. One small 
 owner, job name and stage stores the latest recipe. The register outlives the cache entries.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from peerdisco.messages import JobSpec, Recipe

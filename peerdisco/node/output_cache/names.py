@@ -3,8 +3,6 @@
 Pure: it does no I/O and reads no clock.
 """
 
-from __future__ import annotations
-
 from blake3 import blake3
 
 from peerdisco.messages import Cut, JobSpec

@@ -11,8 +11,6 @@ A tag is an append-only list of *rows*, which is read newest first. There are tw
 decoded on demand. DATA is compressed with zlib, whose checksum detects damage.
 """
 
-from __future__ import annotations
-
 import math
 import zlib
 from base64 import b64decode, b64encode

@@ -5,8 +5,6 @@ expire, or once a day, so most sweeps of an idle cluster just list the tags. It 
 nodes sweep at the same time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -13,8 +13,6 @@ The connection is kept between calls (`connections.py`). The frames are:
     response  number (8 bytes) | outcome (1) | body
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import enum

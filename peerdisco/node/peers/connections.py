@@ -4,15 +4,12 @@ A TLS handshake costs far more than a small request, so a pause does not close a
 keep an unused connection known to firewalls, and close it if the peer has vanished.
 """
 
-from __future__ import annotations
-
 import abc
 import asyncio
 import contextlib
 import logging
 import math
 from collections.abc import AsyncIterator, Callable
-from typing import Generic, TypeVar
 
 import aiohttp
 
@@ -86,10 +83,7 @@ class Connection(abc.ABC):
         return self.opened.result()
 
 
-C = TypeVar("C", bound=Connection)
-
-
-class Connections(Generic[C]):
+class Connections[C: Connection]:
     """This node's connections of one kind. The first request to a peer opens the connection.
 
     Attributes:

@@ -10,8 +10,6 @@ The server cuts each response into parts, and the responses take turns. It sends
 memory, and delays no other fetch.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import enum

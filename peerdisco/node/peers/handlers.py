@@ -3,14 +3,12 @@
 Every handler receives the sender's node id and the request's body.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 
-CallHandler = Callable[[str, bytes], Awaitable[bytes]]
-FetchHandler = Callable[[str, bytes], AsyncIterator[bytes]]
-PushHandler = Callable[[str, bytes, AsyncIterator[bytes]], Awaitable[bytes]]
+type CallHandler = Callable[[str, bytes], Awaitable[bytes]]
+type FetchHandler = Callable[[str, bytes], AsyncIterator[bytes]]
+type PushHandler = Callable[[str, bytes, AsyncIterator[bytes]], Awaitable[bytes]]
 
 
 async def close_stream(pieces: AsyncIterator[bytes]) -> None:

@@ -5,8 +5,6 @@ is not guaranteed. Frames are dropped when a peer's queue is full, and frames in
 when a link breaks. Raft retransmits whatever it still needs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -28,7 +26,7 @@ CONNECT_TIMEOUT_S = 3.0
 RETRIES_MAX = 20
 """After this many consecutive failures, a link is abandoned and its queued frames are dropped."""
 
-Connect = Callable[[str], AbstractAsyncContextManager[aiohttp.ClientWebSocketResponse]]
+type Connect = Callable[[str], AbstractAsyncContextManager[aiohttp.ClientWebSocketResponse]]
 
 
 class Links:
@@ -116,7 +114,7 @@ async def _pump(queue: asyncio.Queue[bytes], socket: aiohttp.ClientWebSocketResp
         try:
             while True:
                 await socket.send_bytes(await queue.get())
-        except (ConnectionError, aiohttp.ClientError):
+        except ConnectionError, aiohttp.ClientError:
             await socket.close()
 
     # The peer sends no frames, but reading is how we answer its pings and notice a close.

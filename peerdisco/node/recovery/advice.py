@@ -1,7 +1,5 @@
 """The instructions for the operator of a node that can no longer use its data directory."""
 
-from __future__ import annotations
-
 import itertools
 import shlex
 from pathlib import Path

@@ -10,8 +10,6 @@ A plain number would not be enough. A restored node can run while the nodes that
 are down, and would soon count past that value. Each start therefore counts under a random ID.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from peerdisco_common.codec import Message

@@ -1,7 +1,5 @@
 """Determines from the survivors' reports which Raft groups need a recovery."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

@@ -6,8 +6,6 @@ change them. The node instead reads its own key again. To reveal a copy of its o
 also keeps appending to an open file, the *stamp*. A copy of that file does not grow.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 
@@ -60,7 +58,7 @@ class DirectoryWatch:
         """Raise LostDirectory if the directory is certainly not the node's own any more."""
         try:
             await self._compare_files()
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             raise self._build_error("was deleted, moved or replaced") from None
         except OSError as error:  # A passing error, such as too many open files, proves nothing.
             logger.debug("directory_not_checked error=%s", error)

@@ -8,8 +8,6 @@ Faults are counted in rounds instead of seconds, so that a pause of this process
 a fault.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

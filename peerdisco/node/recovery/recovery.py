@@ -11,8 +11,6 @@ Each request derives the next step from the cluster's current state. A recovery 
 interrupted at any point, and be repeated through any survivor.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass

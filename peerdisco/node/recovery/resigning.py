@@ -4,8 +4,6 @@ Raft itself deposes a leader that cannot commit. A leader whose blob folder refu
 accepts no new connections, still commits, but it may be unable to finish or report its job.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial

@@ -9,8 +9,6 @@ witnesses before it serves any other request. It does not wait for witnesses tha
 a majority must be able to start after a power cut. Those witnesses are asked when they return.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools
@@ -309,7 +307,7 @@ async def _receive(call: Awaitable[bytes]) -> Response | None:
     """Return a witness's response, or None if it is down."""
     try:
         return decode(await call, Response)
-    except (OSError, BadMessage):
+    except OSError, BadMessage:
         return None
 
 

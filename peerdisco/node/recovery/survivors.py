@@ -5,8 +5,6 @@ can be read again. The schedules cannot be paused before that moment either. Eac
 saves a note first, and starts no run until it has paused all schedules.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

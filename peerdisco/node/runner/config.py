@@ -1,7 +1,5 @@
 """Limits and timeouts for running tasks on this node."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 NICENESS_MAX = 19

@@ -4,8 +4,6 @@ If the call's row may be to blame and may be skipped, the runner repeats the tas
 attempt. `dataset/execution/watching.py` then isolates the row.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from peerdisco.machine import Disk

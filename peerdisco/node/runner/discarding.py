@@ -5,8 +5,6 @@ library for the URL's scheme may be installed only in the job's environment. The
 slot, because a purge must not wait for the tasks of other jobs.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import AsyncExitStack

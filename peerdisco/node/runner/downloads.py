@@ -10,8 +10,6 @@ For a large input, a mover (a data transfer process) fills the windows, and the 
 bytes that the mover did not deliver. The worker's side is in `worker/inputs/input_streams.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import Counter
@@ -19,15 +17,12 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Seque
 from contextlib import aclosing, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TypeVar
 
 from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.spool import PIECE_BYTES, Move, Spool, SpoolFile, SpoolFull
 from peerdisco.worker.messages import Extent, ExtentWanted, Stream
 from peerdisco_common.background import Spawn
 from peerdisco_common.backoff import Backoff
-
-T = TypeVar("T")
 
 WINDOWS_HELD = 3
 FETCHES_OF_WINDOW_MAX = 2
@@ -38,12 +33,12 @@ INLINE_BYTES_MAX = 1 << 20
 """Small streams are sent to the worker in a message, without a file, up to this total per
 attempt."""
 
-Source = Callable[[int, int], AsyncGenerator[bytes, None]]
+type Source = Callable[[int, int], AsyncGenerator[bytes]]
 """Takes an offset and a size, and yields that range of an input. After a ConnectionError, it is
 called again for the remaining bytes."""
 
 
-Copy = Callable[[SpoolFile], Awaitable[None]]
+type Copy = Callable[[SpoolFile], Awaitable[None]]
 """Writes the current version of a whole input to a file."""
 
 
@@ -62,7 +57,7 @@ class SourceFailed(Exception):
         self.error = error
 
 
-async def with_retries(fetch: Callable[[], Awaitable[T]], config: ExecutionConfig) -> T:
+async def with_retries[T](fetch: Callable[[], Awaitable[T]], config: ExecutionConfig) -> T:
     """Call `fetch`, retry with backoff after a ConnectionError, and return its result."""
     backoff = Backoff(config.fetch_pause_s, math.inf)
     for _ in range(config.fetch_tries - 1):
@@ -145,7 +140,7 @@ class Downloads:
         size: int,
         source: Source,
         *,
-        begun: AsyncGenerator[bytes, None] | None = None,
+        begun: AsyncGenerator[bytes] | None = None,
         window_bytes: int = 0,
         move: Move | None = None,
     ) -> Stream:
@@ -254,7 +249,7 @@ class Downloads:
         return Extent(window.path, within, window.arrived - within)
 
     def _fetch(
-        self, download: _Download, number: int, begun: AsyncGenerator[bytes, None] | None = None
+        self, download: _Download, number: int, begun: AsyncGenerator[bytes] | None = None
     ) -> _Window:
         download.fetches[number] += 1
         # A reader that keeps seeking backwards would otherwise download the same bytes endlessly.
@@ -270,7 +265,7 @@ class Downloads:
         start: int,
         size: int,
         window: _Window,
-        begun: AsyncGenerator[bytes, None] | None = None,
+        begun: AsyncGenerator[bytes] | None = None,
     ) -> None:
         """Download `size` bytes of an input, from `start`, into the temporary file of `window`.
 
@@ -325,7 +320,7 @@ def _blame_spool() -> Iterator[None]:
         raise _SpoolFailed(error) from None
 
 
-async def _copy(pieces: AsyncGenerator[bytes, None], file: SpoolFile, window: _Window) -> None:
+async def _copy(pieces: AsyncGenerator[bytes], file: SpoolFile, window: _Window) -> None:
     async with aclosing(pieces):
         async for piece in pieces:
             with _blame_spool():

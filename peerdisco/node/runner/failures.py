@@ -6,8 +6,6 @@ example, a reduce task that cannot fetch the output of map task 7 reports `Input
 whereas a map task whose file does not exist reports an input error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

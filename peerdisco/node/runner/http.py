@@ -8,8 +8,6 @@ A mover (a data transfer process) requests large ranges directly from the URL at
 ended. Proxies, compression and errors are handled only in this module.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping
@@ -61,9 +59,9 @@ WAIT_S_MAX = 120.0
 """How often and how long an attempt waits for a server that sends `Retry-After`."""
 
 
-OnVersion = Callable[[str], object]
+type OnVersion = Callable[[str], object]
 """A callback that receives the version of the document being read; see `input_versions.py`."""
-Warn = Callable[[str], object]
+type Warn = Callable[[str], object]
 """A callback that receives the text of a warning for the task."""
 
 
@@ -100,7 +98,7 @@ class _MoverAccess:
         }
         self._is_usable = proxy_for(request.url) is None
 
-    async def move(self, offset: int, size: int, file: FileWriter) -> AsyncGenerator[int, None]:
+    async def move(self, offset: int, size: int, file: FileWriter) -> AsyncGenerator[int]:
         """Download a byte range of the web document, and append it to `file`.
 
         The number of new bytes is yielded after each step.
@@ -131,7 +129,7 @@ class Document:
 
     async def pieces(
         self, config: ExecutionConfig, offset: int, size: int
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Download `size` bytes of the web document from `offset`, and yield them in pieces.
 
         Raises OtherVersion if the document has changed, and OSError with a reason for the user.

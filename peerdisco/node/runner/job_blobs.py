@@ -1,7 +1,5 @@
 """Caches the blobs that many tasks of a job read, so that the tasks on a node share one copy."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Container, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress

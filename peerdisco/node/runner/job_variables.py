@@ -1,7 +1,5 @@
 """Determines the environment variables with which this node starts a job's processes."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ Each chunk of a blob is verified before it is written. Each range of a document 
 validator as the first range. `downloads.py` implements the streams.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from functools import partial
@@ -31,7 +29,7 @@ async def open_blob(blobs: Blobs, blob: str, downloads: Downloads, name: str) ->
     Raises blob storage errors and OSError.
     """
 
-    async def source(offset: int, size: int) -> AsyncGenerator[bytes, None]:
+    async def source(offset: int, size: int) -> AsyncGenerator[bytes]:
         async with blobs.get(blob, offset=offset, size=size) as pieces:
             async for piece in pieces:
                 yield piece

@@ -12,8 +12,6 @@ therefore not killed for what other programs use, and of several nodes on one ma
 kills tasks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import logging

@@ -14,8 +14,6 @@ index, and each output is a separate file named after its label.
 The run number separates a repeated attempt from files of an earlier one that are not removed yet.
 """
 
-from __future__ import annotations
-
 from urllib.parse import quote, unquote
 
 from peerdisco_common.urls import SEGMENT

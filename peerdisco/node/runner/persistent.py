@@ -6,8 +6,6 @@ processes whose resources a new task needs. An idle process holds no slot, so jo
 keep their processes as long as all of them fit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -13,8 +13,6 @@ If the whole job is such a query (`Assignment.shares_workers`), its processes ou
 without a job for the next such query, until `shared_idle_s` has passed or memory is short.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections import Counter
@@ -60,7 +58,7 @@ RUN_STOP_S = STOP_GRACE_S + 2.0
 CRASH_SIGNALS = ("SIGSEGV", "SIGBUS", "SIGABRT", "SIGFPE", "SIGILL", "SIGTRAP")
 
 
-Respond = Callable[[InterimResponse], Awaitable[bytes | None]]
+type Respond = Callable[[InterimResponse], Awaitable[bytes | None]]
 """Handles a message of a worker during its task; returns the frame to send back, if any."""
 
 

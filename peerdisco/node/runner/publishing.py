@@ -5,8 +5,6 @@ large results itself. Small results are sent with the attempt's report, and the 
 them while it commits the report.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Mapping
 

@@ -9,8 +9,6 @@ reader reported as damaged would be restored again. Movers (data transfer proces
 outputs. If a mover stops early, the daemon repeats the copy itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
@@ -53,7 +51,7 @@ TRIES_MAX = 3
 JOINED = "joined"
 """The temporary file in which an index and its data are joined before they become a blob."""
 
-Pieces = AsyncGenerator[bytes, None]
+type Pieces = AsyncGenerator[bytes]
 
 
 class OutputRestorer:

@@ -8,8 +8,6 @@ outputs (`publishing.py`). `failures.py` decides what a failure means for the jo
 removed in the background by `Runner.serve`, so that cancellation does not wait for the disk.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import (
@@ -388,7 +386,7 @@ class Runner:
                 return WITHOUT_STACK[running.stopwatch.phase]
         return "The attempt waits for a slot on its node, or has just ended."
 
-    def read_segment(self, url: str, offset: int) -> AsyncGenerator[bytes, None]:
+    def read_segment(self, url: str, offset: int) -> AsyncGenerator[bytes]:
         """Stream a task's intermediate output from the node that has it, starting at `offset`.
 
         The first 8 bytes of the stream contain the size. Raises ValueError if `url` does not name
@@ -479,7 +477,7 @@ class Runner:
         find = partial(self._services.variables.find, spec.name, spec.options.env)
         try:
             variables = await find(spec.options.secrets)
-        except (MissingSecret, StorageError):  # the folder may not need the secrets
+        except MissingSecret, StorageError:  # the folder may not need the secrets
             variables = await find(())
         await self._discarder.discard(spec, pack, jobs, self._machine.environments, variables)
 

@@ -1,7 +1,5 @@
 """The state of an attempt that is running on this node, including its output and its timing."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping
 from contextlib import AsyncExitStack

@@ -12,8 +12,6 @@ A request with a nonzero offset reuses an earlier successful check, unless the n
 the file's size has changed since.
 """
 
-from __future__ import annotations
-
 import errno
 from collections import OrderedDict
 from collections.abc import AsyncGenerator, AsyncIterator
@@ -103,7 +101,7 @@ class LocalSegments:
         rpc.serve_fetch(CHECK_METHOD, self._serve_check)
         rpc.serve(PLACE_METHOD, self._serve_place)
 
-    async def check(self, path: str, digest: str) -> AsyncGenerator[None, None]:
+    async def check(self, path: str, digest: str) -> AsyncGenerator[None]:
         """Verify a task's intermediate output by its checksum, yielding regularly to show progress.
 
         Raises SegmentMissing if the output must be recomputed, and OSError for other failures.
@@ -301,7 +299,7 @@ class SegmentFetcher:
             await file.close()
         return file.path
 
-    async def stream(self, node: str, request: SegmentRead) -> AsyncGenerator[bytes, None]:
+    async def stream(self, node: str, request: SegmentRead) -> AsyncGenerator[bytes]:
         """Yield a task's intermediate output, unverified, after an 8-byte header with its size.
 
         Raises OSError on any failure, including a truncated response.

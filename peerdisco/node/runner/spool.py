@@ -1,7 +1,5 @@
 """The spool: temporary files for an attempt's inputs, with a limit on their total size."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing, asynccontextmanager
@@ -10,7 +8,7 @@ from peerdisco.machine import Disk, FileWriter
 
 PIECE_BYTES = 1 << 20
 
-Move = Callable[[int, int, FileWriter], AsyncGenerator[int, None]]
+type Move = Callable[[int, int, FileWriter], AsyncGenerator[int]]
 """Takes an offset, a size and a file, and uses a mover to append that range of an input to the
 file. Yields the byte counts as they arrive, and may stop early; see `Movers.copy`."""
 
@@ -112,7 +110,7 @@ class SpoolFile:
         await self._writer.close()
 
 
-async def read_file(disk: Disk, path: str, start: int, end: int) -> AsyncGenerator[bytes, None]:
+async def read_file(disk: Disk, path: str, start: int, end: int) -> AsyncGenerator[bytes]:
     """Yield a range of a file in pieces. Raises OSError, also if the file ends before `end`."""
     while start < end:
         piece = await disk.read(path, start, min(PIECE_BYTES, end - start))

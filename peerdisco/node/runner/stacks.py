@@ -5,8 +5,6 @@ Pure: it does no I/O and reads no clock.
 The dump has the format of Python's `faulthandler`; see `worker/process/stacks.py`.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable

@@ -14,8 +14,6 @@
 All replicas of an input are tried, those on this node first. A bundle becomes a stream, too.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field
@@ -81,7 +79,7 @@ class Unreadable:
         return f"cannot read {' or '.join(self.input.urls)}: {'; '.join(self.reasons)}"
 
 
-Blame = Callable[[Exception | None], Awaitable[list[Unreadable]]]
+type Blame = Callable[[Exception | None], Awaitable[list[Unreadable]]]
 """Takes a stream's error, or None for a checksum mismatch, and returns the inputs at fault."""
 
 
@@ -159,7 +157,7 @@ class Stager:
             await copy_blob(self._blobs, blob, file)
         return file.path
 
-    def segment(self, url: str, offset: int) -> AsyncGenerator[bytes, None]:
+    def segment(self, url: str, offset: int) -> AsyncGenerator[bytes]:
         """Stream an intermediate output from any node, without verifying it.
 
         Raises ValueError if `url` does not name an intermediate output.

@@ -7,8 +7,6 @@ the stamp while the task runs. Later, `restore_or_run.py` restores the outputs o
 still matches. Most tasks have an empty stamp.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Counts the bytes that a node's attempts have read and written since the node started."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from peerdisco.spec.messages.task_messages import Assignment, Finished

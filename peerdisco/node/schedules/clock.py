@@ -1,7 +1,5 @@
 """Reads the median of several nodes' clocks, so that one wrong clock cannot affect schedules."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

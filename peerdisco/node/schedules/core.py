@@ -18,8 +18,6 @@ A run holds the schedule in the same way if it has rewritten a table that it had
 write was refused because it would have erased an earlier load.
 """
 
-from __future__ import annotations
-
 import math
 from contextlib import suppress
 from typing import NamedTuple

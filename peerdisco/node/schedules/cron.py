@@ -1,7 +1,5 @@
 """Computes the due times of a cron expression in a time zone. It never reads a clock."""
 
-from __future__ import annotations
-
 import math
 import re
 from datetime import datetime
@@ -34,7 +32,7 @@ def load_zone(timezone: str) -> ZoneInfo:
         raise unknown
     try:
         return ZoneInfo(timezone)
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         raise unknown from None
 
 

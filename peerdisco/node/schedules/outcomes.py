@@ -4,8 +4,6 @@ A program announces each append in its journal before it sends the request, and 
 closed when the run ends. The journal therefore lists every append that can ever take effect.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from peerdisco.errors import BadQuery

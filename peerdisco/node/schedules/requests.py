@@ -5,8 +5,6 @@ Pure: it does no I/O and reads no clock.
 A function raises Conflict if the schedule's state forbids the request.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from peerdisco.node.schedules import core

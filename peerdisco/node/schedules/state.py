@@ -6,8 +6,6 @@ All schedules share one register, so every field counts against that register's 
 only ever appended, and their defaults describe a schedule that 0.6.0 has stored.
 """
 
-from __future__ import annotations
-
 from peerdisco_common.codec import Message
 from peerdisco_common.rest.schedules import (
     KEEP_RUNS_DEFAULT,

@@ -9,8 +9,6 @@ That form moves three things to the field `hidden`, and expresses them in other 
 - A failed run that a person has accepted appears as done.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from peerdisco.node.schedules.state import Schedule

@@ -6,8 +6,6 @@ Once an upsert or a compaction has rewritten one of those files, its rows are mi
 If the run itself has rewritten rows, the tag can only return to its earlier version as a whole.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Collection, Sequence

@@ -1,7 +1,5 @@
 """Finds out whether the contents of a watched tag have changed, and who has changed them."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 

@@ -3,8 +3,6 @@
 Anything that the operator has not specified is detected from the machine.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from dataclasses import replace

@@ -4,8 +4,6 @@ A node whose client port is not on loopback requires a token even from local pro
 the token from this file (see `host/own_client.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ node starts are in `startup.py`, and the node's components are in `node.py`. `em
 runs a node in a thread of a client's process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

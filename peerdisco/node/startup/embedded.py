@@ -5,8 +5,6 @@ there. Jobs, their uploads and their caches are deleted when the node stops, or 
 it next starts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

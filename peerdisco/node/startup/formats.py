@@ -6,8 +6,6 @@ directory in the new format for the tests (`tests/released/record.py`). A node w
 migrated cannot be downgraded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from types import MappingProxyType

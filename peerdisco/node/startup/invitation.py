@@ -4,8 +4,6 @@ These options usually stay in a service's command line. A node that is already a
 therefore start even if its token has expired or was revoked. The network protocol is in `joining/`.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from dataclasses import dataclass

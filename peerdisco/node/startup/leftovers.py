@@ -3,8 +3,6 @@
 A daemon does such work in the background. An embedded node often stops before any timer is due.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from peerdisco.machine import Machine

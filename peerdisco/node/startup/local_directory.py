@@ -1,7 +1,5 @@
 """Claims the directory of `host/local_tags.py` for an embedded node, or hands it to a daemon."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import sys

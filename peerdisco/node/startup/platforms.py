@@ -1,7 +1,5 @@
 """Checks that this machine can run a node. Other platforms can still run clients."""
 
-from __future__ import annotations
-
 import sys
 
 from peerdisco.errors import ConfigurationError

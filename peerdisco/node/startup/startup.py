@@ -3,8 +3,6 @@
 The functions raise ConfigurationError for anything that the operator must correct.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl
@@ -299,5 +297,5 @@ def _read_saved_ports(root: Path) -> tuple[int, int]:
     try:
         saved = json.loads((root / PORTS_FILE).read_text())
         return int(saved["peer"]), int(saved["http"])
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return DEFAULT_PEER_PORT, DEFAULT_HTTP_PORT

@@ -4,8 +4,6 @@ Gossip takes a few seconds to reach all nodes, so short differences are normal. 
 as a disagreement only if every comparison with the same node has shown it for `DISAGREEMENT_S`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping
 

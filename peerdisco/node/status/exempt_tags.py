@@ -4,8 +4,6 @@ Such a tag has asked for fewer replicas, or has already lost a blob. Each node a
 few tags of each kind by gossip, so that `peerdisco status` can name them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress

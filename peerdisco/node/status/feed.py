@@ -4,8 +4,6 @@ The feed only observes gossip and the layout, and sends no messages. It is kept 
 node has its own feed, and a restart clears it.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from typing import NamedTuple

@@ -5,8 +5,6 @@ sends nothing by itself. A node that draws a chart fetches the samples that it l
 to its `Sum`. The steps are numbered according to that node's clock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import operator
 from collections import deque

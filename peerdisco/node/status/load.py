@@ -5,8 +5,6 @@ Every node must always know the pending repairs of all nodes, to judge the clust
 second, which would flood a large cluster. A node polls for it only while a user is looking.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math
@@ -40,7 +38,7 @@ GROUPS_CHARACTERS_MAX = 100
 """Limits the group names after the first, because a gossip value can take at most 512 bytes."""
 NOT_GOSSIPED = ("ended", "memory_taken_bytes", "gpus_taken", "scarce", "memory_used_bytes")
 
-Weakest = tuple[int, Sequence[str]]
+type Weakest = tuple[int, Sequence[str]]
 """How many more voters a node's weakest Raft groups can lose, and the names of those groups.
 
 The number is -1 if the groups have lost their majority.

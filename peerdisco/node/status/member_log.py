@@ -3,8 +3,6 @@
 A new member's name arrives shortly after the member itself, so its first log line waits for it.
 """
 
-from __future__ import annotations
-
 import logging
 
 from peerdisco.machine import Log

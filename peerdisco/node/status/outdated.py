@@ -6,8 +6,6 @@ A node exchanges only gossip with such a member, so that it notices when the mem
 all other purposes, the member counts as stopped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from peerdisco.node.status.facts import FACTS_KEY, facts_of, name_of

@@ -9,8 +9,6 @@ code fails everywhere, so it is never a fault. A problem that affects all machin
 whole cluster, so at most a third of the live nodes may pause themselves.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import logging

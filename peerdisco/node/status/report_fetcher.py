@@ -4,8 +4,6 @@ Each request runs in the background, and its response is cached for all viewers.
 how long it waits, so a slow node cannot block a page. A late response serves the next caller.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -13,7 +11,7 @@ import math
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
 
@@ -31,7 +29,6 @@ from peerdisco_gossip import Member, Membership, MemberState
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 CALL_TIMEOUT_S = 3.0
 CALLS_MAX = 8
@@ -125,7 +122,7 @@ class ReportFetcher:
             request = self._requests[method, node] = _CachedRequest()
         return request
 
-    async def _get_cached(
+    async def _get_cached[T](
         self, request: _CachedRequest, ask: Callable[[], Awaitable[tuple[T, float]]], wait_s: float
     ) -> T | None:
         """Return the cached response to a request, and renew the response if it is stale.
@@ -153,19 +150,21 @@ class ReportFetcher:
             await set_within(request.renewed, wait_s)
         return cast("T | None", request.response)
 
-    async def _fetch_report(self, node: str, method: str, kind: type[T], wait_s: float) -> T | str:
+    async def _fetch_report[T](
+        self, node: str, method: str, kind: type[T], wait_s: float
+    ) -> T | str:
         async def ask() -> tuple[T | str, float]:
             read = partial(msgspec.msgpack.decode, type=kind)
             return await self._call(node, method, b"", read), FRESH_S
 
         return await self._get_cached(self._find_request(method, node), ask, wait_s) or SILENT
 
-    async def _call(
+    async def _call[T](
         self, node: str, method: str, body: bytes, read: Callable[[bytes], T]
     ) -> T | str:
         try:
             return read(await self._peers.call(node, method, body, timeout=CALL_TIMEOUT_S))
-        except (BadMessage, msgspec.DecodeError):
+        except BadMessage, msgspec.DecodeError:
             return "its response cannot be decoded"
         except OSError:
             return "it does not respond"

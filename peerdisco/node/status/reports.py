@@ -4,8 +4,6 @@
 have names and defaults, so that nodes of different releases understand each other.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import asdict

@@ -4,8 +4,6 @@ The node that would purge old jobs measures their size from time to time. If the
 node announces it by gossip, so that `peerdisco status` can show the warning on any node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Iterable

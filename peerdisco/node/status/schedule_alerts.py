@@ -1,7 +1,5 @@
 """Encodes alerts about schedules, which the node that runs the schedules spreads by gossip."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 

@@ -11,8 +11,6 @@ This also covers the nodes that have joined since the outage. A node shares no d
 with another side, and only an operator decides which side stays.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable
 

@@ -6,8 +6,6 @@ The node saves the new number on its disk, so the change survives a restart. It 
 that `--slots` had, because an operator who changes that option expects the option to win.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

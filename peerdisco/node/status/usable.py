@@ -5,8 +5,6 @@ changes a quorum or the place of a copy. If none of the nodes in question is usa
 are, so a false alarm can move work but never stop it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from peerdisco.node.status.faults import find_faults, has_findings

@@ -3,8 +3,6 @@
 `history.py` keeps past snapshots, and `api/cluster/metrics.py` exports the current one.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import asdict
 from typing import Protocol

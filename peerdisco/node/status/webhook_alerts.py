@@ -1,7 +1,5 @@
 """Encodes the counts of undelivered notifications, which their sender spreads by gossip."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 

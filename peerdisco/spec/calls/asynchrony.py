@@ -1,7 +1,5 @@
 """Detects whether a callable is an `async def` function, without calling it."""
 
-from __future__ import annotations
-
 from functools import partial
 from inspect import getattr_static, isasyncgenfunction, iscoroutinefunction, isroutine
 from typing import Any

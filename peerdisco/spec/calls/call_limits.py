@@ -7,8 +7,6 @@ request contains the task's whole state, so duplicates are harmless and a new co
 earlier requests. The two sides are in `worker/calls/` and `coordination/limits/`.
 """
 
-from __future__ import annotations
-
 import enum
 
 from peerdisco_common.codec import Message

@@ -10,8 +10,6 @@ to be built. Every other block describes the latest call of one function. If a c
 working appends `BROKEN` and the reason instead.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The options that put limits on the calls of one function, and their checks."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Mapping

@@ -5,8 +5,6 @@ Pure: it does no I/O and reads no clock.
 `worker/call_warnings.py` makes these texts, and `client/items/echo.py` shows them in the program.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -10,8 +10,6 @@ So keys are read without values, and runs are merged by joining their parts. Onl
 clients decode a record (`dataflow/remembered.py`).
 """
 
-from __future__ import annotations
-
 import json
 import struct
 from collections.abc import Collection, Iterator, Mapping, Sequence

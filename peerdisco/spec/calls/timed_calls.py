@@ -7,8 +7,6 @@ its job either.
 The counts are task counters, so a reused task brings its own along. This module is pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from peerdisco.spec.reports.counters import INTERNAL, sum_counters

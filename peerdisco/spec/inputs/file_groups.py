@@ -9,8 +9,6 @@ therefore changes only the groups around it, and all other groups stay in the ca
 Several small inputs with different names can also share a task, as a *team*.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b

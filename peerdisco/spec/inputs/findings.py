@@ -7,8 +7,6 @@ of all tasks, and the first round's outputs are discarded. Tasks report findings
 `peerdisco/functions/findings.py`, and `coordination/state/repetition.py` repeats the stage.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 Findings = tuple[tuple[str, bytes], ...]

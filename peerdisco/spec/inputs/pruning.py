@@ -12,8 +12,6 @@ If no part of an input remains, its first part is usually kept, so that the late
 That task drops the rows itself (`dataset/execution/pruned_scans.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from hashlib import blake2b
 from struct import Struct

@@ -6,8 +6,6 @@ They divide the row groups in the same way, provided that they all read the vers
 For text files, see `client/jobs/text_splitting.py` and `dataflow/texts/byte_ranges.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace

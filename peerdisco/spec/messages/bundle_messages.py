@@ -5,8 +5,6 @@ See `coordination/state/bundles.py`.
 Like those in `peerdisco/messages.py`, their fields are appended with a default and never reordered.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Mapping, Sequence
 

@@ -8,8 +8,6 @@ requests. The exporter therefore needs no token or address, and can read nothing
 `api/exporting.py` and `exporter/` for the two sides.
 """
 
-from __future__ import annotations
-
 import re
 
 from peerdisco_common.codec import Message

@@ -3,8 +3,6 @@
 `peerdisco/messages.py` explains how messages are encoded and changed.
 """
 
-from __future__ import annotations
-
 import enum
 
 from peerdisco.spec.calls.call_limits import CallLimits

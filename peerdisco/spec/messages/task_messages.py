@@ -4,8 +4,6 @@ A job's coordinator sends an `Assignment` to a node for each attempt of a task, 
 responds with an `Outcome`. `peerdisco/messages.py` explains how messages are encoded and changed.
 """
 
-from __future__ import annotations
-
 import enum
 
 from peerdisco.messages import (

@@ -6,8 +6,6 @@ Functions count with `peerdisco/functions/counters.py`. A task's counters belong
 they are replaced, cached and resumed with its outputs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from peerdisco_common.codec import decode, encode

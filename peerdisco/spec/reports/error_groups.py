@@ -7,8 +7,6 @@ Errors are in the same group if they have the same type and were raised at the s
 their messages differ.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from collections import Counter

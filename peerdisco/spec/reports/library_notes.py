@@ -5,8 +5,6 @@ Pure: it does no I/O and reads no clock.
 Coordinators, workers and clients share these words; `docs/packages.md` shows them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 from peerdisco.messages import Environment, Library
@@ -32,7 +30,7 @@ DEPLOY = "peerdisco deploy --upgrade"
 NAMES_SHOWN_MAX = 5
 ROWS_MAX = 20
 
-Difference = tuple[str, str, str]
+type Difference = tuple[str, str, str]
 """A library's name, the client's version, and the version on some nodes."""
 
 

@@ -3,19 +3,15 @@
 Pure: it does no I/O and reads no clock.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import takewhile
-from typing import Any, ClassVar, TypeVar, cast
+from typing import Any, ClassVar, cast
 from urllib.parse import quote, unquote, urlsplit
 
 import msgspec
-
-T = TypeVar("T")
 
 MASKED_BYTES_MIN = 4
 """A shorter value would be found in too much other text."""
@@ -46,14 +42,14 @@ class Mask:
     def __bool__(self) -> bool:
         return bool(self._forms)
 
-    def apply(self, value: T) -> T:
+    def apply[T](self, value: T) -> T:
         """Mask the secrets in a string or in bytes.
 
         For a tuple or a message, all strings and bytes within it are masked.
         """
         return cast("T", self._apply(value)) if self else value
 
-    def apply_to_fields(self, message: T, *names: str) -> T:
+    def apply_to_fields[T](self, message: T, *names: str) -> T:
         """Mask the secrets in the named fields of a message, skipping fields that it lacks."""
         if not self:
             return message

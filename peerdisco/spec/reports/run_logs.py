@@ -6,8 +6,6 @@ Each log is a tag. An entry is either a record, which is stored inline or as a b
 that nodes can read without decoding any record.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode, b64encode
 from collections.abc import Iterable
 

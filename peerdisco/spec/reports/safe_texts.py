@@ -8,8 +8,6 @@ line numbers. They work on finished strings, so they also cover the jobs of earl
 message stays hidden until it is listed here, which is safe only if it never quotes a task.
 """
 
-from __future__ import annotations
-
 import re
 
 from peerdisco.spec.reports import warning_texts

@@ -3,8 +3,6 @@
 DuckDB plans its operators in the task, so the job's spec cannot list them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

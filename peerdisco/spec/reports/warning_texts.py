@@ -1,7 +1,5 @@
 """The phrases by which nodes and clients recognize a job's warnings. This module is pure."""
 
-from __future__ import annotations
-
 import re
 
 KEYS_APART = "rows that a join should match may never meet"

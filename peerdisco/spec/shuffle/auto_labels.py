@@ -6,8 +6,6 @@ Clients also need this number to resume such a job. `coordination/state/partitio
 labels to reduce tasks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from peerdisco.messages import AUTO_LABELS_MIN, FileGroups, JobSpec

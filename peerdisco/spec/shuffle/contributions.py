@@ -7,8 +7,6 @@ decisions on the totals (`stage_inputs.py`). Tasks use `peerdisco/functions/cont
 the coordinator uses `coordination/state/contributions.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from hashlib import blake2b
 from typing import NamedTuple

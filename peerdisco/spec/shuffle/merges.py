@@ -7,8 +7,6 @@ as they are sent. Either the daemon or a data transfer process writes the file. 
 `peerdisco/node/runner/shuffle/merging.py`.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from array import array

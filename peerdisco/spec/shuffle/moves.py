@@ -5,14 +5,12 @@ The rule defines the files that peers may read. Pure: it does no I/O and reads n
 Real and simulated movers share this module. See `Movers` in `peerdisco/machine.py`.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 
 FileRange = tuple[str, int, int]
 """A path below a data directory, an offset and a size."""
-Written = tuple[int, bytes]
+type Written = tuple[int, bytes]
 """How many bytes a mover has written to a file, and the BLAKE3 of each MiB of them, joined."""
 
 PIECE_BYTES = 1 << 20

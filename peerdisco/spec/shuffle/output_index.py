@@ -9,8 +9,6 @@ A table tells a reading task which outputs follow one another in a stream. It ha
 each producing task, which contains a part of that task's index.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator

@@ -8,12 +8,7 @@ speculative execution. `RangesFixed` then records that result, all tasks are dis
 job starts. The workers' side is in `peerdisco/worker/sampling.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TypeVar
-
-T = TypeVar("T")
 
 STAGE_NAMES = ("sample", "ranges")
 """The names of the two stages in events and errors while the job samples."""
@@ -31,7 +26,7 @@ TASK_KEYS_MIN, TASK_KEYS_MAX = 256, 1 << 14
 KEYS_MAX = INPUTS_MAX * TASK_KEYS_MIN
 
 
-def choose_sample_inputs(inputs: Sequence[T]) -> list[T]:
+def choose_sample_inputs[T](inputs: Sequence[T]) -> list[T]:
     """Return an evenly spaced selection of the inputs, whose keys will be sampled."""
     count = min(len(inputs), max(INPUTS_MIN, len(inputs) // INPUTS_STEP), INPUTS_MAX)
     return [inputs[(2 * number + 1) * len(inputs) // (2 * count)] for number in range(count)]

@@ -13,8 +13,6 @@ these tasks. A partitioned write works in the same way, with only one side.
 `node/coordination/state/divided_sides.py` chooses the shares.
 """
 
-from __future__ import annotations
-
 import enum
 from itertools import count
 from math import gcd

@@ -6,8 +6,6 @@ A client that reads all results matches columns by name (`ColumnOrder`). A task 
 reads only one part, so the fields of its pairs would follow the column order of that part.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterable, Sequence
 
@@ -15,7 +13,7 @@ ORDERS_MAX = 16
 """The most tables whose orders are compared, for each task and for each job."""
 NAMES_LENGTH_MAX = 100
 
-Order = tuple[str, int]
+type Order = tuple[str, int]
 """A string that identifies a table, and a checksum of the order of its value columns."""
 
 

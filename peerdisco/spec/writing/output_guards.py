@@ -11,8 +11,6 @@ applies them again, because only the commit knows the new partitions and sees co
 because some folders are visible only to the nodes. `JobSpec.output_guard` selects the rules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from typing import TYPE_CHECKING
 

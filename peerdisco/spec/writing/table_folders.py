@@ -12,8 +12,6 @@ A `.` in its name marks this for tasks: `sales/./year=2026/city=Oslo/part-0.parq
 `client/storage/folders.py` lists the folders, and `parquet_reader` adds the columns.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from itertools import takewhile

@@ -3,8 +3,6 @@
 Pure: it does no I/O and reads no clock.
 """
 
-from __future__ import annotations
-
 from peerdisco.messages import TableChange
 from peerdisco.spec.table_changes import APPEND, REPLACE_PARTITIONS, REPLACE_WHERE, UPSERT
 

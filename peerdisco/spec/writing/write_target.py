@@ -4,8 +4,6 @@ A job stores its target as the string `JobSpec.output`. The client parses that s
 passes the result to everything that depends on the kind of target.
 """
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 

@@ -11,8 +11,6 @@ The implementation is in `worker/output/`, `coordination/state/parts/commit.py` 
 `coordination/leader/output_tag.py`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from hashlib import blake2b

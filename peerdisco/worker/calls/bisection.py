@@ -8,8 +8,6 @@ fail, the rows of a failed batch are repeated one at a time. New rows are still 
 batch first, because some functions fail for any single row.
 """
 
-from __future__ import annotations
-
 import math
 
 BAD_ROWS_MIN = 8

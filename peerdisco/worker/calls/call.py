@@ -1,7 +1,5 @@
 """The state of one item in a task (`Call`), and the wrapper that calls the function (`Callee`)."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import AsyncIterable, Callable, Iterator, Mapping, Sequence, Sized

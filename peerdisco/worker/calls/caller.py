@@ -5,8 +5,6 @@ process's event loop (see `dispatcher.py`), so calls continue and results are st
 task's thread is busy with other steps.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Iterator
 
 from peerdisco.functions.counters import increment_counter

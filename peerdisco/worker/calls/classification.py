@@ -5,8 +5,6 @@ Clients are recognized by their attribute and class names, so none has to be imp
 connection. `retries.py` decides what to do about each class of error.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 import re

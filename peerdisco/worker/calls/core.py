@@ -47,8 +47,6 @@ An item is in exactly one of these places. `window.py` keeps the items in order.
         +--KNOWN----------------------------------------------------------------------------+
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from collections import deque

@@ -5,8 +5,6 @@ Requests go out a few times per second, and sooner when the core needs permits. 
 the design.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import deque

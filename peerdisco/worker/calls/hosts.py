@@ -4,8 +4,6 @@ In a web crawl, each item contains its own host, so a failing host affects only 
 that does not occur in the item is assumed to be an API on which all items depend.
 """
 
-from __future__ import annotations
-
 import re
 from itertools import islice
 from typing import Any

@@ -3,8 +3,6 @@
 Stored results are looked up by these keys, so the key of given arguments must never change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from types import FunctionType
 from typing import Any, NamedTuple

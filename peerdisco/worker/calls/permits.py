@@ -5,8 +5,6 @@ limit, a permit becomes valid as if the grant was made at the latest possible ti
 if it was made at the earliest.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from itertools import repeat

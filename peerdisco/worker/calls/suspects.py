@@ -18,8 +18,6 @@ whether every call would fail. Such an item is a *suspect*, and is held back:
 A failed batch is one suspect. If it is judged bad, the core halves it instead of skipping it.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from itertools import islice

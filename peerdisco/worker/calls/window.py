@@ -5,8 +5,6 @@ that no other task is computing one. It is then *ready*. Without `remember`, it 
 several items have the same key, only the first is processed, and the others share its outcome.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Sequence
 from itertools import islice

@@ -4,8 +4,6 @@ Each case is a task as a node would assign it, with its acceptable outcomes. For
 breaks the protocol, the result says which frame was wrong and what a node would do about it.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 import time

@@ -7,8 +7,6 @@ knows its secret path, whole or in part, and ends with the task. Only the users 
 of the worker are served.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 import sys

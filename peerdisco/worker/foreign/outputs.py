@@ -3,8 +3,6 @@
 Nothing is read before the worker is done: it may name a file that it still writes, as in Disco.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from contextlib import nullcontext

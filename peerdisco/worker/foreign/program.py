@@ -3,8 +3,6 @@
 Its standard output and error are one pipe, which must carry nothing but frames.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import select

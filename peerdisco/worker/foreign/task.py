@@ -9,8 +9,6 @@ So the worker sees the tree of files that Disco promised, and nothing of the nod
 as a user of its own: see `user.py`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

@@ -7,8 +7,6 @@ A worker owns its home, and can read its inputs. All else in the data directory 
         work-N/HOST/HH/JOB/     the worker's home
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ In `return map(f, records)`, Python takes a `StopIteration` that `f` raises for 
 records. A generator needs no watching, because there Python makes an error of it.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable, Iterator
 from functools import partial

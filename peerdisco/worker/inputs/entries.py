@@ -20,8 +20,6 @@ entries as above, with `reduce_reader` in place of `map_reader`.
 Counting runs no Python code per entry: `itertools.repeat` counts how often it was called.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import sys
@@ -120,8 +118,8 @@ OPEN_SLICES_BYTES_MAX = 64 << 20
 if TYPE_CHECKING:
     from peerdisco.dataflow.columns.columns import Columns
 
-Reader = Callable[..., Any]
-Read = Callable[[LocalInput, FileFormat, BinaryIO], Iterator[Any]]
+type Reader = Callable[..., Any]
+type Read = Callable[[LocalInput, FileFormat, BinaryIO], Iterator[Any]]
 
 
 class EntryCounter:
@@ -435,7 +433,7 @@ class Entries:
         for entries in opened:
             yield from self._position.through(entries, self._counter.note_table)
 
-    def _read_tiny_inputs(self) -> Generator[Iterator[Batch], None, None]:
+    def _read_tiny_inputs(self) -> Generator[Iterator[Batch]]:
         """Yield the batches of many tiny inputs together, avoiding the overhead of reading each."""
         inputs = iter(self._inputs)
         others = list[LocalInput]()
@@ -459,9 +457,7 @@ class Entries:
                 return
             yield from self._open_each(self._batches, [others.pop()])
 
-    def _open_each(
-        self, read: Read, inputs: Sequence[LocalInput] = ()
-    ) -> Generator[Iterator[Any], None, None]:
+    def _open_each(self, read: Read, inputs: Sequence[LocalInput] = ()) -> Generator[Iterator[Any]]:
         """Open each input in turn, and yield an iterator over its content.
 
         Each closes before the next.

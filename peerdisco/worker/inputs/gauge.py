@@ -1,7 +1,5 @@
 """`Gauge`: measures how much of its input a task has read, so that sampling can stop early."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any, BinaryIO
 
@@ -18,7 +16,7 @@ class Gauge:
         """The fraction of the input that has been read, including read-ahead, or 0 if unknown."""
         try:
             return min(1.0, self._position() / self._size) if self._size else 0.0
-        except (OSError, ValueError):  # a reader may have closed the file
+        except OSError, ValueError:  # a reader may have closed the file
             return 0.0
 
     def follow_file(self, file: BinaryIO, size: int) -> None:

@@ -5,8 +5,6 @@ output of another task is checked first, so no function sees a damaged one. The 
 `runner/downloads.py`.
 """
 
-from __future__ import annotations
-
 import io
 from bisect import bisect_right
 from collections.abc import Callable, Generator, Iterable, Sequence
@@ -27,7 +25,7 @@ HELD_BYTES_MAX = 4 << 20
 AHEAD_BYTES = 256 << 10
 """Outputs below this size are read together with those after them."""
 
-Ask = Callable[[ExtentWanted], Extent]
+type Ask = Callable[[ExtentWanted], Extent]
 """Asks the node for a range of a stream, and waits for its response."""
 
 
@@ -83,7 +81,7 @@ class InputStreams:
         self._inputs |= {local.path: local for local in all_inputs if local.stream}
         return all_inputs
 
-    def wait_for_all(self) -> Generator[ExtentWanted, Extent, None]:
+    def wait_for_all(self) -> Generator[ExtentWanted, Extent]:
         """Wait until all streams are downloaded.
 
         This is needed only if there is no `ask` function.
@@ -148,7 +146,7 @@ class _StreamReader:
         self.within = 0, 0
         """The range of the stream that holds the input being read."""
 
-    def locate_all(self) -> Generator[ExtentWanted, Extent, None]:
+    def locate_all(self) -> Generator[ExtentWanted, Extent]:
         while not self.stream.data and self._starts[-1] < self.stream.size:
             extent = yield ExtentWanted(self.stream.number, self._starts[-1], keep=True)
             self._extents.append(extent)

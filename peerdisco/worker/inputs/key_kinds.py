@@ -5,8 +5,6 @@ Such keys are sent to different partitions.
 Every partition has every table, even without rows, so each task that reads them can tell.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from datetime import date
 from numbers import Number
@@ -18,7 +16,7 @@ from peerdisco.spec.reports.warning_texts import KEYS_APART
 TEXT, NUMBERS, TIMES = "text", "numbers", "times"
 REMEDY = "convert them to one type in the map, or in the stage that writes them"
 
-_Kinds = tuple[str, ...]
+type _Kinds = tuple[str, ...]
 """The kind of each key column; empty where it is unknown."""
 
 

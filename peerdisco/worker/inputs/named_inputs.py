@@ -3,8 +3,6 @@
 Only the job's own inputs have names. See also `entries.py`, which opens them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

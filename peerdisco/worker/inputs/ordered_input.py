@@ -1,7 +1,5 @@
 """The input of a reduce function with `sort="total"`, which is always in ascending key order."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import cached_property

@@ -3,8 +3,6 @@
 The reader of a job must neither count that header as a row, nor drop a row in its place.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from peerdisco.dataflow.errors import BadRecord

@@ -3,8 +3,6 @@
 The position is computed only when needed, so there is a cost per table but not per record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cache

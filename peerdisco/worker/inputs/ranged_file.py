@@ -5,8 +5,6 @@ they need. It switches to a full local copy, unnoticed by its reader, when the f
 the reader wants a descriptor or a path, or when the same bytes are fetched again and again.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 `dataflow/columns/` partitions and stores the tables.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property

@@ -7,8 +7,6 @@ is first copied, so that readers can seek. Each range and each copy is checked a
 metadata before it is used, since most file systems do not notice a change between two ranges.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack, closing, suppress
@@ -29,7 +27,7 @@ from peerdisco.stores.urls import content_encoding_of, is_encoded, locate
 from peerdisco.worker.inputs.ranged_file import STREAMED_BYTES_MIN, open_ranged
 from peerdisco_common.content_codings import IGNORED_CODING, has_ignored_value
 
-Schemes = Mapping[str, Callable[[str], BinaryIO]]
+type Schemes = Mapping[str, Callable[[str], BinaryIO]]
 """For each scheme a function that gets a URL and returns an open binary file."""
 
 ENCODED_BYTES_MAX = 64 << 20

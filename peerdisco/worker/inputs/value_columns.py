@@ -4,8 +4,6 @@ The fields of a pair have no names. The function would therefore add the column 
 the column `eur` of another table, without noticing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ The version is checked after each read, and not after the last record. Every byt
 receives thus belongs to that version, and a file that has been read may change or move.
 """
 
-from __future__ import annotations
-
 import io
 import os
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ Arguments are copies, but a process has only one object of a function without st
 equals the global of that name. See also `loading.py`, which finds these functions.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from operator import attrgetter
 from types import FunctionType, MethodType

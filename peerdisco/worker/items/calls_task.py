@@ -1,7 +1,5 @@
 """The task that processes a batch of items concurrently, under call limits (see `calls/`)."""
 
-from __future__ import annotations
-
 import _thread
 import pickle
 from collections.abc import Generator, Iterator
@@ -80,7 +78,7 @@ class CallsTask(ItemsTask):
             return Call(tuple, entry, is_done=True)
         try:
             function, arguments = self._load_call(entry)
-        except (InputError, BadFunctions):
+        except InputError, BadFunctions:
             raise
         except Exception as error:
             add_note(error, "The item cannot be unpickled on the node.")

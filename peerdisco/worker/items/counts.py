@@ -5,13 +5,11 @@ A retry or a resumed map can then count each item exactly once.
 The counts follow a frame of results as a second pickle, which clients do not read.
 """
 
-from __future__ import annotations
-
 from itertools import zip_longest
 
 from peerdisco.spec.reports.counters import Counters
 
-FrameCounts = tuple[list[str], list[tuple[int, ...]]]
+type FrameCounts = tuple[list[str], list[tuple[int, ...]]]
 """The names of a task's counters, and their values before a frame's first item and after each.
 
 Nothing is noted until the task has a counter, so the first rows may be missing.

@@ -1,7 +1,5 @@
 """Explains why a map's function, which runs in a temporary directory, has not found a file."""
 
-from __future__ import annotations
-
 
 def missing_note(node: str) -> str:
     """Return the advice that is added to a FileNotFoundError raised by the user's code."""

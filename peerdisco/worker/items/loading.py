@@ -5,8 +5,6 @@ variables in them. Each call gets its own copy of everything else; arrays are ma
 files, copy-on-write. See also `task.py`.
 """
 
-from __future__ import annotations
-
 import errno
 import io
 import mmap
@@ -497,7 +495,7 @@ def _content_of(files: Files, request: RunTask, url: str) -> mmap.mmap | bytearr
         with files.open_read(request.blob_paths[url]) as file:
             try:
                 descriptor = file.fileno()
-            except (AttributeError, io.UnsupportedOperation):
+            except AttributeError, io.UnsupportedOperation:
                 return bytearray(file.read())
             return mmap.mmap(descriptor, 0, access=mmap.ACCESS_COPY)
     except OSError as error:

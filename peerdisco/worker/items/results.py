@@ -5,8 +5,6 @@ A result is the value that the function has returned, or the exception that it h
 The format is described in `peerdisco/dataflow/values/item_results.py`, which reads it.
 """
 
-from __future__ import annotations
-
 import copyreg
 import pickle
 import zlib

@@ -3,8 +3,6 @@
 `peerdisco/client/items/resumption.py` decides which results to reuse, and `task.py` copies them.
 """
 
-from __future__ import annotations
-
 import io
 import pickle
 from bisect import bisect_right

@@ -6,8 +6,6 @@ map's function, and if calls change a shared value or leave files. See
  also `loading.py`, `results.py`.
 """
 
-from __future__ import annotations
-
 import math
 import pickle
 from collections.abc import Callable, Generator, Iterable, Iterator

@@ -7,8 +7,6 @@ cache, may depend on anything the call has read, so it is reset when any variabl
 changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass, field
 from types import FunctionType, ModuleType

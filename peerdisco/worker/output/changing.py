@@ -9,8 +9,6 @@ way. It lasts as long as the job's temporary files, but is emptied if the job is
 Attempts of one job may find different things, so they vote before one commits or fails the job.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import count

@@ -3,8 +3,6 @@
 Its result, which is also the job's result, is a (name, number of records) pair for each part.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Generator, Sequence
 from functools import partial

@@ -12,8 +12,6 @@ commit. The commit writes `_SUCCESS` and then clears `_temporary`; an attempt cr
 then looks at `_SUCCESS`. So one of the two removes that file.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -317,7 +315,7 @@ class Folder:
     def _explained(self) -> Iterator[None]:
         try:
             yield
-        except (BadFunctions, BadRecord, MemoryError, WorkerFailed):
+        except BadFunctions, BadRecord, MemoryError, WorkerFailed:
             raise
         except NoBucket as error:
             raise BadFunctions(f"cannot write the output {shown(self._url)}: {error}") from None

@@ -3,8 +3,6 @@
 `commit.py` later reads the manifests of all tasks.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Generator, Sequence
 from contextlib import AbstractContextManager, suppress

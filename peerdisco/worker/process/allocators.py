@@ -5,8 +5,6 @@ need far fewer. Keeping freed memory would save more, but a task would then hold
 use. See also `native/arenas.c`.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import suppress

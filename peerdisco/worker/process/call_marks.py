@@ -3,8 +3,6 @@
 The worker also samples the marks every second, to find a step that keeps its task busy for long.
 """
 
-from __future__ import annotations
-
 import _thread
 import faulthandler
 import mmap

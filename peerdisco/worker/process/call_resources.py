@@ -1,7 +1,5 @@
 """Raises a process's resource limits, so that it can use many files, connections and threads."""
 
-from __future__ import annotations
-
 import _thread
 import sys
 from contextlib import suppress

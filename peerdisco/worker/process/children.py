@@ -7,8 +7,6 @@ process that it did not start is an orphan of a task, and is killed. On other sy
 with its own session escapes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

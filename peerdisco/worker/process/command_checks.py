@@ -7,8 +7,6 @@ binary file. The line is therefore extended, and still runs in /bin/sh.
 A search that finds no match is no failure, although it exits with 1 as failed programs do.
 """
 
-from __future__ import annotations
-
 import codecs
 import os
 import re

@@ -1,7 +1,5 @@
 """The counters of shell commands: Hadoop Streaming's `reporter:counter:GROUP,NAME,AMOUNT`."""
 
-from __future__ import annotations
-
 import re
 
 from peerdisco.functions.counters import increment_counter

@@ -1,7 +1,5 @@
 """Changes the environment of a process that runs tasks, or that forks such processes."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator, Mapping

@@ -3,8 +3,6 @@
 It implements `CallHost`, and lasts for all tasks of the process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading
@@ -17,12 +15,10 @@ from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, TypeVar
+from typing import Any
 
 from peerdisco.spec.calls.call_limits import CallGrant, CallRequest
 from peerdisco.worker.process.call_resources import exempt_thread_stack, raise_open_file_limit
-
-T = TypeVar("T")
 
 CLOSE_S = 2.0
 """How long all `per_process` objects together may take to close."""
@@ -70,7 +66,7 @@ class EventLoop:
     async def exchange(self, request: CallRequest) -> CallGrant | None:
         return await self._for_asking.run(partial(self._ask, request))
 
-    async def in_thread(self, work: Callable[[], T]) -> T:
+    async def in_thread[T](self, work: Callable[[], T]) -> T:
         return await self._for_calls.run(work)
 
     async def enter(self, made: Any) -> None:
@@ -138,7 +134,7 @@ class _Threads:
         self._name = f"peerdisco-{name}"
         self._idle: list[SimpleQueue[Callable[[], None] | None]] = []
 
-    async def run(self, work: Callable[[], T]) -> T:
+    async def run[T](self, work: Callable[[], T]) -> T:
         loop = asyncio.get_running_loop()
         context = copy_context()
         ended: asyncio.Future[tuple[Any, BaseException | None]] = loop.create_future()

@@ -12,8 +12,6 @@ its stacks. The descriptor `status` stays with its parent process, which writes 
 A pipe that closes without `ended` lost its writer, and with it the process.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from typing import NamedTuple

@@ -4,8 +4,6 @@ Such a child imports the main module of its parent by name. In a task that is th
 the job's definitions from its pack.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

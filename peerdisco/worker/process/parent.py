@@ -7,8 +7,6 @@ it passes all further requests. If forking is unsafe, it starts a fresh interpre
 See also `templates.py`.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

@@ -1,7 +1,5 @@
 """Lowers the CPU priority of a job's processes, so that their node keeps answering its peers."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 

@@ -4,8 +4,6 @@ The job's functions and classes are placed in modules, and the files of its pack
 disk.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 import tempfile

@@ -4,8 +4,6 @@ Otherwise, each task process would repeat Python's one-time work, such as import
 compiling patterns and specializing bytecode, and copy the parent's memory pages in doing so.
 """
 
-from __future__ import annotations
-
 import io
 import time
 from pathlib import Path

@@ -5,8 +5,6 @@ and for the folders on PYTHONPATH. The node asks a new interpreter
 (`host/processes/installation.py`), and its workers must agree with that.
 """
 
-from __future__ import annotations
-
 import importlib
 import os
 import site

@@ -3,8 +3,6 @@
 They are compared, not restored: a library that the task has imported may rely on its changes.
 """
 
-from __future__ import annotations
-
 import _signal  # type: ignore[import-not-found]  # `signal` makes slow enums
 import decimal
 import locale

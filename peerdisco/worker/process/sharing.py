@@ -5,8 +5,6 @@ belongs to peerdisco's own code. The caches that stay are keyed by content, such
 or a SQL statement.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import warnings

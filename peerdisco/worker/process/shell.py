@@ -3,8 +3,6 @@
 Job packs name `Shell`, and results `Outcome`, so both must stay importable from here.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import selectors

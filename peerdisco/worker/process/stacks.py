@@ -9,8 +9,6 @@ On Linux the node sends them to that very thread, whose id is the pipe's first l
 task's threads block them, at the price that the task's programs inherit this.
 """
 
-from __future__ import annotations
-
 import _signal  # type: ignore[import-not-found]  # `signal` makes slow enums
 import _thread
 import faulthandler

@@ -4,8 +4,6 @@ They do not get the node's environment, which may hold tokens, and inherit no de
 with the task.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

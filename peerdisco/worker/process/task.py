@@ -8,8 +8,6 @@ directory, unless the process is persistent (`persistent.py`). The node ends the
 no longer needed, and everything that it started ends with it.
 """
 
-from __future__ import annotations
-
 import builtins
 import io
 import multiprocessing.process
@@ -459,7 +457,7 @@ class _ActiveClock:
     def now(self) -> float:
         try:
             waited_ns = int(os.pread(self._file, 64, 0).split()[1])
-        except (OSError, IndexError, ValueError):  # the task may have closed the file
+        except OSError, IndexError, ValueError:  # the task may have closed the file
             waited_ns = 0
         return time.monotonic() - waited_ns / 1e9
 

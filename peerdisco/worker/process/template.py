@@ -7,8 +7,6 @@ child, or they use a GPU. Then the template reports this and exits, and the job'
 fresh interpreters.
 """
 
-from __future__ import annotations
-
 import gc
 import importlib
 import os

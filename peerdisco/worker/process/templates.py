@@ -9,8 +9,6 @@ itself. A stage with a pickle of its own gets its own template too. See also `li
 `template.py` for the template of a job.
 """
 
-from __future__ import annotations
-
 import gc
 import marshal
 import os
@@ -43,7 +41,7 @@ KEPT_MAX = 3
 KEPT_S = 300.0
 """A library template without jobs exits after this time."""
 
-_Key = tuple[Variables, int | None]
+type _Key = tuple[Variables, int | None]
 """What distinguishes the templates of one job: their variables, and `Libraries.stage`."""
 
 

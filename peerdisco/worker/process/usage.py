@@ -1,7 +1,5 @@
 """Measures a task process's own CPU time, memory, and time spent on imports."""
 
-from __future__ import annotations
-
 import resource
 import sys
 from contextlib import suppress

@@ -4,8 +4,6 @@ The client notes them. A task's process tells its node, which lends the task's s
 (`coordination/agent/ledger.py`). In any other process, also in a child of a task, it does nothing.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable, Iterator

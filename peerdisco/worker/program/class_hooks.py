@@ -5,8 +5,6 @@ libraries, such as `Sequence.register(cls)`, was not, so they must run. A class 
 its attributes at first; a hook that fails on it, or is not loaded yet, runs when all is loaded.
 """
 
-from __future__ import annotations
-
 import gc
 import warnings
 from collections.abc import Callable, Iterable, Iterator
@@ -20,7 +18,7 @@ from peerdisco.worker.program.snapshot import restoring_state
 
 SUBCLASS, NEW, INIT = "__init_subclass__", "__new__", "__init__"
 
-_Hooks = dict[tuple[type, str], Any]
+type _Hooks = dict[tuple[type, str], Any]
 """Hooks by their class and name."""
 
 

@@ -6,8 +6,6 @@ these become real modules again, above all `__main__`. So `pickle`, `multiproces
 its globals. Anything that a later cloudpickle writes differently is loaded in the default way.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import sys

@@ -3,8 +3,6 @@
 The state of libraries is not restored.
 """
 
-from __future__ import annotations
-
 import copy
 import gc
 import logging

@@ -8,8 +8,6 @@ kind of fault or a setting was never used, a rare branch was never reached, or o
 histories were undecided.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import secrets

@@ -1,7 +1,5 @@
 """The `peerdisco simulate` subcommands `replay`, `shrink`, `corpus` and `soak`."""
 
-from __future__ import annotations
-
 import logging
 import shlex
 import sys

@@ -6,8 +6,6 @@ time limit, every workload must then finish and the core must converge. Last, th
 workloads run their final checks.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 import logging
@@ -41,7 +39,7 @@ LIVENESS_S_MAX = 240.0
 
 STEP_S = 0.25
 
-Factory = Callable[[Mapping[str, Any]], Workload]
+type Factory = Callable[[Mapping[str, Any]], Workload]
 """Creates a workload from its parameters."""
 
 NO_WORKLOADS: Mapping[str, Factory] = MappingProxyType({})

@@ -1,7 +1,5 @@
 """Option types shared by several commands; they reject invalid values before anything runs."""
 
-from __future__ import annotations
-
 import math
 import os
 from pathlib import Path

@@ -3,8 +3,6 @@
 A result is small enough to send between processes.
 """
 
-from __future__ import annotations
-
 import collections
 import json
 import resource

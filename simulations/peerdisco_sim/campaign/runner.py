@@ -7,8 +7,6 @@ process. A run that exceeds the time or memory limit is killed and counts as a v
 are repeated by another interpreter under another hash seed: the digests must be equal.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import resource
@@ -67,7 +65,7 @@ def run_all(
     processes: int,
     wall_s_max: float = WALL_S_MAX,
     memory_bytes_max: int = MEMORY_BYTES_MAX,
-) -> Generator[Result, None, None]:
+) -> Generator[Result]:
     """Execute each run in its own process, and yield results in order of completion.
 
     Closing the iterator kills the remaining processes.

@@ -6,12 +6,9 @@ different failure may be a different bug. Each candidate runs in its own process
 affects the next, and several candidates run in parallel.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
 
 import msgspec
 
@@ -21,12 +18,11 @@ from peerdisco_sim.run.schedule import Fault, Schedule, Value, WorkloadSpec
 from peerdisco_sim.workloads import WORKLOADS
 from peerdisco_sim.workloads.work import Work
 
-T = TypeVar("T")
 RUNS_MAX = 300
 AFTER_S = 5.0
 """The seconds for which a shortened fault phase continues after its last fault."""
 
-Judge = Callable[[Sequence[Schedule]], int | None]
+type Judge = Callable[[Sequence[Schedule]], int | None]
 """Runs schedules, and returns the index of the first to violate the same rule, or None."""
 
 
@@ -207,7 +203,9 @@ def _restore_defaults(schedule: Schedule, judge: Judge) -> Schedule:
     return schedule
 
 
-def minimize(items: Sequence[T], build: Callable[[Sequence[T]], Schedule], judge: Judge) -> list[T]:
+def minimize[T](
+    items: Sequence[T], build: Callable[[Sequence[T]], Schedule], judge: Judge
+) -> list[T]:
     """Return a minimal subset of `items` that still fails, using delta debugging (Zeller's ddmin).
 
     `build` turns a subset into a schedule, and `judge` runs the candidates.
@@ -229,7 +227,7 @@ def minimize(items: Sequence[T], build: Callable[[Sequence[T]], Schedule], judge
     return kept
 
 
-def _without_a_piece(items: list[T], pieces: int) -> Iterator[list[T]]:
+def _without_a_piece[T](items: list[T], pieces: int) -> Iterator[list[T]]:
     bounds = [len(items) * index // pieces for index in range(pieces + 1)]
     for start, end in itertools.pairwise(bounds):
         yield items[:start] + items[end:]

@@ -5,8 +5,6 @@ everything always tests just one mix, and faults mask each other. Everything is 
 only the selectors of `run/targets.py` are resolved when a fault fires.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 
 from msgspec.structs import replace
@@ -140,7 +138,7 @@ LARGE_ZONES = ("aaabbbccc", "abcabcabc", "aaaabbbcc", "aaaaabbcc", "aaaabbbcd")
 NODES_TO_SPARE = 5
 """The minimum size of a cluster in which one node may store no data."""
 
-Draw = Callable[[Stream], Value]
+type Draw = Callable[[Stream], Value]
 
 TARGETS: Mapping[str, Sequence[str]] = {
     "partition": ("half", "minority", "leader:new", "coordinator", "any", "holder:last", "writer"),

@@ -8,8 +8,6 @@ observe the method calls of real nodes through `taps.py`, and read the simulated
 checker reports a violation with `arena.fail`, and never raises an exception into a node's code.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from peerdisco_sim.checkers.blobs import BlobChecker

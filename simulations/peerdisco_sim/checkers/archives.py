@@ -4,8 +4,6 @@ Several coordinators of a job may write its archive, but only one write may take
 a purge. See rule J16 in `simulations/RULES.md`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from peerdisco.node.coordination.catalog.archive import AMBIGUOUS

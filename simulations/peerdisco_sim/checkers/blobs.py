@@ -6,8 +6,6 @@ an acknowledgement without a quorum. The copies are counted again after each fau
 data. After a node starts, each of its copies must be complete.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence

@@ -1,7 +1,5 @@
 """Checks that the repaired nodes report the true number of copies. See `run/claims.py`."""
 
-from __future__ import annotations
-
 from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.run.claims import ClaimWatch
 

@@ -7,8 +7,6 @@ yields a schedule for every n-th step. The node is killed or loses power at that
 during the recovery that follows. All checkers observe each run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from peerdisco_sim.run.schedule import Fault, Schedule, WorkloadSpec

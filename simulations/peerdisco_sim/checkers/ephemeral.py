@@ -7,8 +7,6 @@ believe. Merely naming such a node as a voter violates E1, because the node refu
 group then lacks a voter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from peerdisco.node.node import Node

@@ -7,8 +7,6 @@ error response is a violation, and only if nothing else went wrong with the node
 meantime.
 """
 
-from __future__ import annotations
-
 import functools
 
 from peerdisco.node.node import Node

@@ -6,8 +6,6 @@ While several things are broken, a failed connection may be blamed on either end
 applies only while the faults are confined to one machine, or while there are none.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from dataclasses import dataclass, replace

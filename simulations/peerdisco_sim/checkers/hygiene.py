@@ -7,8 +7,6 @@ N7  no request of a client ends in a 500 (the client reports that)
 N8  nothing that is sent names a folder of the installation, on which the run would then depend
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 

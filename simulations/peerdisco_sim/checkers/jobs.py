@@ -4,8 +4,6 @@ Each log entry is observed on the first voter that applies it. At the end of a r
 acknowledged job must have ended, must still be known to the cluster, and must have left no files.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

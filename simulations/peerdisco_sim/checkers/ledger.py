@@ -4,8 +4,6 @@ Whenever an attempt starts, the checker counts the holders' slots again, and com
 with the ledger's totals. At the end, every holder must be an attempt that the node still runs.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

@@ -5,8 +5,6 @@ See rule B7 in `simulations/RULES.md`.
 The check runs at the end of a run. The rule is in `rules/lookups.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from peerdisco.node.node import Node

@@ -3,8 +3,6 @@
 Checkers must not report the data that such a node has lost as a violation.
 """
 
-from __future__ import annotations
-
 from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.world.recorder import TimedEvent
 

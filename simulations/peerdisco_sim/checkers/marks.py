@@ -4,8 +4,6 @@ Checkers and workloads count the branches in their `marks` attributes. A campaig
 fails if one of the branches is reached by no run.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 

@@ -5,8 +5,6 @@ that crashes without other faults, or stays down in the recovery phase, is known
 time limit (M2). In the end, all repaired nodes know which nodes are running (M1).
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Sequence

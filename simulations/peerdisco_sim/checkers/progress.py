@@ -6,10 +6,7 @@ Most workloads stop when the fault phase ends, so this checker has its own clien
 uploads a blob, appends it to a tag and reads the tag, at each repaired node in turn.
 """
 
-from __future__ import annotations
-
 import asyncio
-from typing import TypeVar
 
 import msgspec
 
@@ -18,7 +15,6 @@ from peerdisco_sim.run.arena import Arena, Phase
 from peerdisco_sim.run.client import ClientError
 from peerdisco_sim.world.recorder import TimedEvent
 
-T = TypeVar("T")
 CLIENT = "client-calm"
 TAG = "tags/sim:calm"
 ROUNDS = 12
@@ -90,7 +86,7 @@ class ProgressChecker:
         if (blob.url,) not in tag.urls:
             self._arena.fail("B5 own write unread", f"{TAG} without {blob.url}", node)
 
-    async def _call(
+    async def _call[T](
         self, node: str, method: str, path: str, response_type: type[T], body: bytes = b""
     ) -> T:
         client = self._arena.client(CLIENT)

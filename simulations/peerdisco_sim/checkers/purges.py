@@ -8,8 +8,6 @@ again. In those cases, remaining copies wait for garbage collection. Rule B6 che
 deletes nothing else.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import product
 

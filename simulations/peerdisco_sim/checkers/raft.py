@@ -4,8 +4,6 @@ The checker observes the effects that each Raft core emits, and all outgoing mes
 is first applied, the checker reads the voters' stores to verify that a quorum has it on disk.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass
 

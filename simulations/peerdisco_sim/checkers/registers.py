@@ -3,8 +3,6 @@
 The rules are in `rules/registers.py`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 

@@ -8,8 +8,6 @@ with the machine's description in the schedule. GPU use is taken from the device
 was told to use.
 """
 
-from __future__ import annotations
-
 import functools
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence

@@ -9,8 +9,6 @@ appended to are judged exactly (`list_append.py`), others by a search with a bud
     R8  a repeated request with the same number is applied once
 """
 
-from __future__ import annotations
-
 from peerdisco_sim.rules.histories import AppendHistory, TagHistory
 from peerdisco_sim.rules.linearizability import Linearizability, decide
 from peerdisco_sim.rules.list_append import judge

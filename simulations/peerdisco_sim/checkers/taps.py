@@ -5,12 +5,10 @@ else. Nodes are rebuilt at each boot, so a tap ends with its process. Observers 
 arguments; an exception that they raise is a bug in the checker.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-Observer = Callable[..., object]
+type Observer = Callable[..., object]
 
 
 def before(target: object, method: str, observe: Observer) -> None:

@@ -3,8 +3,6 @@
 See rules M6 and B8 in `simulations/RULES.md`.
 """
 
-from __future__ import annotations
-
 from peerdisco.node.node import Node
 from peerdisco_dht.blobs.messages import Copy, Keep, Offer, Stored
 from peerdisco_sim.checkers import taps

@@ -7,11 +7,8 @@ then refuse connections. With `partitions`, the job also has reduce tasks, whose
 modelled (`shuffle.py`).
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable, Generator, Iterable
-from typing import TypeVar
 
 import msgspec
 
@@ -45,7 +42,6 @@ STEP_S = 0.25
 STATUS_WAIT_S = 5.0
 JOIN_AFTER_S = 2.0
 """The delay before a new node enters the layout. It is short, because startup is not measured."""
-T = TypeVar("T")
 
 
 class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -120,7 +116,7 @@ class Sleeper:
     def __init__(self, files: SimFiles) -> None:
         del files
 
-    def handle(self, frame: bytes) -> Generator[bytes, bytes | None, None]:
+    def handle(self, frame: bytes) -> Generator[bytes, bytes | None]:
         """Respond immediately, because the simulated process adds the task's duration."""
         del frame
         yield self.done
@@ -219,7 +215,7 @@ def start_cluster(
     return cluster, ready
 
 
-def _setting(name: str, default: T) -> T:
+def _setting[T](name: str, default: T) -> T:
     return type(default)(JOIN_AFTER_S) if name == "layout.join_after_s" else default  # type: ignore[call-arg]  # a float
 
 

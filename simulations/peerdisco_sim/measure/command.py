@@ -3,8 +3,6 @@
 Each callback takes as much virtual time as it uses CPU time.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

@@ -8,8 +8,6 @@ Each blob is read twice: normally, and with the Kademlia lookup disabled, so tha
 all nodes. A request and its response count as two messages.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import statistics

@@ -4,8 +4,6 @@ A thousand blobs exist, and the tag repeats them until it has the wanted length;
 entry.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from peerdisco.node.coordination.state.status_messages import JobStatus

@@ -4,8 +4,6 @@ Other work on the machine hardly changes these figures, unlike those of real pro
 simulated machine has a core for its event loop, and tasks take no time.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from peerdisco.node.coordination.state.log_events import JobPhase

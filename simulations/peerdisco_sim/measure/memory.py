@@ -1,7 +1,5 @@
 """Measures the memory of one node's coordinator, in a process that simulates hundreds of nodes."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from array import array

@@ -10,8 +10,6 @@ Messages leave when a callback begins rather than when it ends, so latencies are
 but throughput is accurate. Garbage collection is not charged, because it runs between callbacks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import math

@@ -4,8 +4,6 @@ The counts express fixed costs in a form that does not depend on the machine. Th
 background work of idle nodes, and the counters that busy nodes save once per second.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections import Counter
 from collections.abc import Callable, Iterator

@@ -6,8 +6,6 @@ node that holds one of its bundles is dead. The first reduce makes each node ask
 its bundle. Everything that the coordinator sends, receives and commits is real.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Generator, Sequence
 
@@ -41,7 +39,7 @@ class ModelWorker:
     def __init__(self, files: SimFiles) -> None:
         del files
 
-    def handle(self, frame: bytes) -> Generator[bytes, bytes | None, None]:
+    def handle(self, frame: bytes) -> Generator[bytes, bytes | None]:
         """Respond immediately, because the simulated process adds the task's duration."""
         request = decode_request(frame)
         task = request.assignment

@@ -5,8 +5,6 @@ with slow syncs; the difference in its duration, divided by the difference per s
 Callbacks cost nothing here.
 """
 
-from __future__ import annotations
-
 from peerdisco.jobpack import PYTHON, build
 from peerdisco.messages import JobSpec
 from peerdisco.node.coordination.state.log_events import JobPhase

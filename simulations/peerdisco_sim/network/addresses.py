@@ -4,8 +4,6 @@ A node is reachable at its own address and, from itself, at 127.0.0.0/8. Node na
 host names. There is no IPv6.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 from typing import TYPE_CHECKING, Any
@@ -13,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from peerdisco_sim.world.world import World
 
-Address = tuple[str, int]
+type Address = tuple[str, int]
 ANY = "0.0.0.0"  # noqa: S104 - an address in the simulated network
 LOCALHOST = "127.0.0.1"
 

@@ -10,8 +10,6 @@ call Python. The architecture test bans `datetime.now()`, and simulated peers av
 authenticated plaintext.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import random

@@ -5,8 +5,6 @@ backlog does not respond, and the SYN is retransmitted after 1, 2, 4, ... second
 times out.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import Callable

@@ -4,8 +4,6 @@ This file decides only whether and when packets arrive. Datagrams are in `udp.py
 `tcp.py`. All faults are directed: a cut from a to b leaves b to a open.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable, Iterable

@@ -4,8 +4,6 @@ asyncio creates, binds and listens on sockets itself; all data moves through the
 `udp.py` and `tcp_transport.py`. Reading or writing a socket directly raises EscapedSimulation.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 from typing import TYPE_CHECKING, Any, NoReturn, Self

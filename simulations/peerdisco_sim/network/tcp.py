@@ -11,8 +11,6 @@ blocks the sender. Window updates use no bandwidth, and there is no congestion c
 transport is in `tcp_transport.py`.
 """
 
-from __future__ import annotations
-
 import collections
 import enum
 import errno
@@ -45,7 +43,7 @@ class Flag(enum.Enum):
     FIN = b"fin"
 
 
-Item = bytes | Flag
+type Item = bytes | Flag
 
 
 class End:

@@ -5,8 +5,6 @@ with the same arguments, and handles their exceptions in the same way. The confo
 compares the two transports.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import errno
@@ -138,7 +136,7 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
                 protocols._feed_data_to_buffered_proto(self._protocol, data)  # type: ignore[attr-defined]  # private to asyncio
             else:
                 self._protocol.data_received(data)
-        except (SystemExit, KeyboardInterrupt):
+        except SystemExit, KeyboardInterrupt:
             raise
         except BaseException as error:
             self._fatal_error(error, "Fatal error: protocol.data_received() call failed.")
@@ -146,7 +144,7 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
     def _deliver_end(self) -> None:
         try:
             keep_open = self._protocol.eof_received()
-        except (SystemExit, KeyboardInterrupt):
+        except SystemExit, KeyboardInterrupt:
             raise
         except BaseException as error:
             self._fatal_error(error, "Fatal error: protocol.eof_received() call failed.")

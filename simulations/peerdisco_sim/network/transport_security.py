@@ -8,8 +8,6 @@ responds, just as no other node would have the right certificate under TLS. Unli
 does not bind the proof to the connection. Only runs with real TLS test that.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import hmac

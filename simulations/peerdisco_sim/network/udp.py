@@ -5,8 +5,6 @@ finite, as the kernel's is: what a paused node does not read in time is dropped.
 node without a listener makes a connected sender see ConnectionRefusedError (ICMP).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import errno
@@ -115,7 +113,7 @@ class UdpTransport(asyncio.DatagramTransport):
             world.enter(loop)
             try:
                 self._context.run(self._protocol.datagram_received, data, source)
-            except (SystemExit, KeyboardInterrupt):
+            except SystemExit, KeyboardInterrupt:
                 raise
             except BaseException as error:
                 self._report(error, "datagram_received")

@@ -6,8 +6,6 @@ seed and exits. If a bug is not found within `search.SEEDS_MAX` seeds, the simul
 too weak.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from peerdisco_sim.planted import (

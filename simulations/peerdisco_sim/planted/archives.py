@@ -1,7 +1,5 @@
 """Planted bugs that show only if a coordinator is replaced while it archives a job."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Planted bugs in blob storage: durability, acknowledgements and garbage collection."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

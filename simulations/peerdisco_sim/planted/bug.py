@@ -1,7 +1,5 @@
 """Defines `Bug`, a deliberately injected bug, with helpers to inject it and to expose it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any

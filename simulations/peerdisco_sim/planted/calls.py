@@ -1,7 +1,5 @@
 """Planted bugs in rate limits, call caps and memoization."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

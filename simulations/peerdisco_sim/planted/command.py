@@ -3,8 +3,6 @@
 They inject known bugs, and check that the simulator finds them.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Planted bugs in the probes that find a faulty node, and in what follows from a fault."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial

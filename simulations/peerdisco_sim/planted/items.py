@@ -1,7 +1,5 @@
 """Planted bugs in the jobs that `peerdisco.map` and the Executor submit."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from peerdisco.messages import WIRE

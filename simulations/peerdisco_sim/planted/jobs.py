@@ -1,7 +1,5 @@
 """Planted bugs in jobs, in calls between nodes, and in membership."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

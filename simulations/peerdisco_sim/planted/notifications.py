@@ -1,7 +1,5 @@
 """Planted bugs that lose or duplicate webhook notifications."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Planted bugs in stages that overlap."""
 
-from __future__ import annotations
-
 from peerdisco.messages import WIRE
 from peerdisco.node.coordination.state.transitions import attempts, stages
 from peerdisco_sim.campaign.swarm import with_overlaps

@@ -1,7 +1,5 @@
 """Planted bugs in Raft."""
 
-from __future__ import annotations
-
 from peerdisco.node.joining.members import ClusterMembers
 from peerdisco_election import quorum
 from peerdisco_election.candidate import Candidate

@@ -1,7 +1,5 @@
 """Planted bugs in the replicated key-value entries (registers) for tags and job records."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """Planted bugs in the reuse of cached or resumed task outputs."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from peerdisco.messages import WIRE

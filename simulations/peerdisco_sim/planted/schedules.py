@@ -1,7 +1,5 @@
 """Planted bugs that lose or duplicate scheduled runs, or the rows that those runs append."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from peerdisco.messages import WIRE

@@ -4,8 +4,6 @@ The failing schedule is then run without the bug. If the rule fails again, the s
 different problem, and does not count.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Planted bugs in the ledger of a node's slots, its grants and its extra slots."""
 
-from __future__ import annotations
-
 import asyncio
 
 from peerdisco.node.coordination.agent import extra_slots

@@ -1,7 +1,5 @@
 """Planted bugs in the retention of earlier tag versions."""
 
-from __future__ import annotations
-
 from peerdisco.messages import WIRE
 from peerdisco_dht.tags.head import TagHead
 from peerdisco_dht.versions.retention import KeptBlobs, Retention

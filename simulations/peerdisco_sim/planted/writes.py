@@ -1,7 +1,5 @@
 """Planted bugs in jobs that append to a tag."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from peerdisco.messages import WIRE

@@ -4,8 +4,6 @@ Without root, or without a tool, there are still kills, pauses and restarts; the
 and listed in the report with the reason.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Callable

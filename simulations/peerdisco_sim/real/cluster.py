@@ -5,8 +5,6 @@ machines; without, all are on loopback. All know the cluster's secret from the s
 only addresses to join. `open_cluster` removes everything at the end.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets
@@ -16,7 +14,6 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TypeVar
 
 from cryptography.hazmat.primitives.serialization import Encoding
 
@@ -36,8 +33,6 @@ from peerdisco_sim.real.daemons import RUN_VARIABLE, Daemon, Launch
 from peerdisco_sim.real.descendants import end_marked, find_marked
 from peerdisco_sim.real.namespaces import PREFIX, Host, Switch
 from peerdisco_sim.real.power import PowerDisk
-
-T = TypeVar("T")
 
 START_S_MAX = 60.0
 JOIN_S_MAX = 180.0
@@ -107,7 +102,7 @@ class RealCluster:
             target = Target(addresses, mark, self._grant)
         return Rest(Session(target, retry_timeout_s=RETRY_FOR_S))
 
-    def ask(self, daemon: Daemon, path: str, response_type: type[T]) -> T:
+    def ask[T](self, daemon: Daemon, path: str, response_type: type[T]) -> T:
         """Send a GET request to one daemon and decode the response. Raises OSError on failure."""
         token = self._grant if self._switch is not None else ""
         return daemon.ask(path, response_type, self._context(), token)

@@ -1,7 +1,5 @@
 """`peerdisco simulate real`: faults on real daemons, drawn at random or read from a file."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import json

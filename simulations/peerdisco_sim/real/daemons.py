@@ -4,8 +4,6 @@ The host is a network namespace with its own address, or this machine's loopback
 directory is on a file system that can lose power, or an ordinary one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools
@@ -20,7 +18,6 @@ import time
 from dataclasses import dataclass
 from http import HTTPStatus
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -36,8 +33,6 @@ from peerdisco_common.addresses import Address, format_address
 from peerdisco_sim.real.descendants import Descendant, descendants
 from peerdisco_sim.real.namespaces import Host
 from peerdisco_sim.real.power import PowerDisk
-
-T = TypeVar("T")
 
 SLOTS = 2
 STOP_S_MAX = 8.0
@@ -235,7 +230,7 @@ class Daemon:
         else:
             shutil.rmtree(self.data, ignore_errors=True)
 
-    def ask(
+    def ask[T](
         self, path: str, response_type: type[T], context: ssl.SSLContext | None, token: str
     ) -> T:
         """Send one GET request to this node and decode the response. Raises OSError on failure."""

@@ -5,8 +5,6 @@ process ID that may have been reused. It does not matter how a daemon arranges i
 children have depth 1, and so on down to the processes that tasks start.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

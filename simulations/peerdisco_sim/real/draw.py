@@ -4,8 +4,6 @@ Each seed uses a different mix of the faults that apply to real processes. Concu
 spare a majority of the nodes, because a cluster is not required to survive more.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 

@@ -6,8 +6,6 @@ must be readable. It is also a violation if a daemon exits by itself, logs a tra
 stop when asked to.
 """
 
-from __future__ import annotations
-
 import collections
 import heapq
 import itertools

@@ -3,8 +3,6 @@
 A fault that this machine or this module cannot inject raises `Skipped` with the reason.
 """
 
-from __future__ import annotations
-
 import collections
 import random
 import signal
@@ -26,8 +24,8 @@ from peerdisco_sim.run.faults import FAULTS
 from peerdisco_sim.run.schedule import Fault, Value
 from peerdisco_sim.world.disk import ERROR_GRACE_S
 
-Params = Mapping[str, Value]
-Later = Callable[[float, Callable[[], None]], None]
+type Params = Mapping[str, Value]
+type Later = Callable[[float, Callable[[], None]], None]
 """`later(seconds, action)` schedules an action."""
 
 IMPOSSIBLE = {

@@ -9,8 +9,6 @@ Each host drops packets in its own filter, so every fault is one-way, as in the 
 Nothing here is connected to the machine's own network. Needs root, `ip` and `nft`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os
@@ -19,11 +17,8 @@ import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from peerdisco_sim.real.shell import ToolFailed, attempt, call
-
-T = TypeVar("T")
 
 SUBNET = "10.99.0"
 HOSTS_MAX = 250
@@ -178,7 +173,7 @@ class Switch:
         attempt([("ip", "netns", "del", name) for name in there])
 
 
-def run_inside(host: Host | None, function: Callable[[], T]) -> T:
+def run_inside[T](host: Host | None, function: Callable[[], T]) -> T:
     """Call a function in a thread that is inside the host's network namespace.
 
     Threads that the function starts are in that namespace too. If `host` is None, the function is

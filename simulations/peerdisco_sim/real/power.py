@@ -5,8 +5,6 @@ at the next mount. It uses ext4's own shutdown call (EXT4_IOC_SHUTDOWN without f
 made for exactly such tests. Needs root, loop devices and e2fsprogs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

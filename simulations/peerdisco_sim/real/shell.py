@@ -1,7 +1,5 @@
 """Runs system tools, and reports their output when they fail."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ REST shows the coordinator of a job, the nodes with its state and its workers. I
 recent elections nor the holders of copies: faults with these selectors are skipped.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable, Mapping

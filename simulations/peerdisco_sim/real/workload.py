@@ -4,8 +4,6 @@ They use the client library like ordinary programs. All acknowledged data is rec
 back and compared at the end. Every job's counts must be exact.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import subprocess
@@ -63,7 +61,7 @@ NAP_S = 0.3
 FINISH_S_MAX = 120.0
 """The time limit for a job or a final read after all faults have been reverted."""
 
-Fail = Callable[[str, str], None]
+type Fail = Callable[[str, str], None]
 
 COUNTER = r"""#!/bin/sh
 export LC_ALL=C

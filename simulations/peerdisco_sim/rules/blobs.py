@@ -9,8 +9,6 @@ B4  an incomplete blob is never treated as complete
 B6  no blob is deleted that is still needed, or marked for deletion while a tag names it
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Sequence
 

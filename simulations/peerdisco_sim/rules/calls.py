@@ -12,8 +12,6 @@ no clock.
 `workloads/provider.py` feeds them.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_right
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A client calls `began` with a request, and `ended` with its outcome. If `ended` 
 outcome is unknown. All times are virtual.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field
 

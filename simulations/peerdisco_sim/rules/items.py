@@ -10,8 +10,6 @@ Pure: it does no I/O and reads no clock.
 `workloads/items.py` feeds them, and checks that each result is that of its item (J1).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from peerdisco_common.rest.jobs import DoneBatch, DoneBatches, JobState

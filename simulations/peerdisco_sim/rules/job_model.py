@@ -7,8 +7,6 @@ Ending by itself is not a client's operation, so the checker adds an operation f
 operation lasts from the submission until the end is committed and the results are stored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from dataclasses import dataclass
 

@@ -16,8 +16,6 @@ to clients. `checkers/jobs.py` observes real events; tests construct them.
     J9  no status, event or list says that a job is ready before its results are stored
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
@@ -36,7 +34,7 @@ LATE_START_S_MAX = 45.0
 STORM_S, STORM_ATTEMPTS = 10.0, 20
 """Retries are paced: a task may have at most STORM_ATTEMPTS attempts within STORM_S."""
 
-TaskKey = tuple[int, int]
+type TaskKey = tuple[int, int]
 
 
 @dataclass(slots=True)

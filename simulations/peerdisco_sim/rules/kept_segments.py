@@ -5,8 +5,6 @@ Pure: it does no I/O and reads no clock.
 This is the only exception to the rule that a finished job leaves no files (J6).
 """
 
-from __future__ import annotations
-
 from peerdisco.messages import JobSpec
 from peerdisco.node.coordination.state.log_events import JobEnded, JobPhase, JobSubmitted, LogEvent
 

@@ -9,8 +9,6 @@ T3  a deleted value never returns, none occurs twice, and no other is lost
 T4  no version of a name recurs
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 

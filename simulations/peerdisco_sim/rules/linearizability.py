@@ -16,8 +16,6 @@ For example, a write of 1 lasts from t=0 to t=5, and a read from t=1 to t=2 retu
 (write, read) explains both. If a later read from t=3 to t=4 returns the old value, no order does.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from collections.abc import Hashable, Sequence

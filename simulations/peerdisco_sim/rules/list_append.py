@@ -11,8 +11,6 @@ For example, if the final list is `[a, b]`, a read that returned `[a]` lies betw
 If that read began after the append of `b` was acknowledged, the history is not linearizable.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Sequence
 from dataclasses import dataclass

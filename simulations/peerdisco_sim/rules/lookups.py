@@ -5,8 +5,6 @@ Pure: it does no I/O and reads no clock.
 B7  it finds the node nearest to the key in at most log2(nodes) + 2 hops, with bounded traffic
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, field

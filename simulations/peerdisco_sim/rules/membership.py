@@ -11,13 +11,11 @@ Each event takes constant time. Pure: it does no I/O and reads no clock.
     M7  no node outside the cluster appears in any view
 """
 
-from __future__ import annotations
-
 import enum
 
 from peerdisco_sim.rules.raft import Fail
 
-Life = tuple[int, int]
+type Life = tuple[int, int]
 """A node's generation and incarnation numbers."""
 
 

@@ -13,12 +13,10 @@ events.
     R10 elections end: there is a leader, and it commits
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 
-Fail = Callable[[str, str, str], None]
+type Fail = Callable[[str, str, str], None]
 """Reports a violation, given the rule, the detail and the node."""
 
 COMPLETE_LAST = 256

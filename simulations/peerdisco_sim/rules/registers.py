@@ -7,11 +7,9 @@ T1  an acceptor that promised a ballot accepts no lower one, and promises no low
 T2  an acceptor accepts no request of an older epoch than it has responded in
 """
 
-from __future__ import annotations
-
 from peerdisco_sim.rules.raft import Fail
 
-Ballot = tuple[int, str]
+type Ballot = tuple[int, str]
 
 
 class AcceptorRules:

@@ -5,14 +5,12 @@ back. Lists are interned as chains, so that a state is three small numbers and e
 numbers. No run is long enough for a quarantine to end. Pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from dataclasses import dataclass
 
 from peerdisco_sim.rules.linearizability import Operation
 
-Values = tuple[str, ...]
+type Values = tuple[str, ...]
 """Entries of a tag, oldest first."""
 
 

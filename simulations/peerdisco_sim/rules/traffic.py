@@ -7,8 +7,6 @@ traffic by hundreds (the `kademlia` package sent each of 2,008 stores 31 times, 
 growing).
 """
 
-from __future__ import annotations
-
 from peerdisco_sim.rules.raft import Fail
 
 WINDOW_S = 5.0

@@ -5,8 +5,6 @@ Workloads and checkers use the arena, but the arena does not depend on them or o
 protocols are at the end of this module.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import functools

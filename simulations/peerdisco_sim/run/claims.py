@@ -6,8 +6,6 @@ scrub can find corruption. While a storage node is dead, the status names that n
 counting its blobs, and need not know of stand-ins. Only false alarms are violations then.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import TYPE_CHECKING

@@ -5,13 +5,11 @@ four outcomes: a response, `Refused` (nothing changed), `Unavailable` (certainly
 and `Unknown` (the request may or may not have taken effect).
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import aiohttp
 import msgspec
@@ -23,7 +21,6 @@ if TYPE_CHECKING:
     from peerdisco_sim.run.arena import Arena
     from peerdisco_sim.world.node import SimNode
 
-T = TypeVar("T")
 
 RESPONSE_TIMEOUT_S = 15.0
 CONNECT_TIMEOUT_S = 2.0
@@ -165,7 +162,7 @@ class Client:
                     raise unknown or last
             await asyncio.sleep(backoff.next())
 
-    async def call(
+    async def call[T](
         self,
         method: str,
         path: str,

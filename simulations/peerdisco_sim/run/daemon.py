@@ -1,7 +1,5 @@
 """Runs the real daemon as the main program of simulated machines."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -33,7 +31,7 @@ _SERVICE = partial(Service, foreign=SimForeignTask, clock=lambda: computing().sp
 DISK_ERRORS = (OSError, RaftError, StorageError)
 """Errors of a node whose disk has failed."""
 
-Observer = Callable[[str, Node], None]
+type Observer = Callable[[str, Node], None]
 
 
 def _ignore(name: str, node: Node) -> None:

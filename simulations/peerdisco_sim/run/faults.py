@@ -6,8 +6,6 @@ reverts the fault, or None if the fault ends by itself. It raises `NothingToDo` 
 effect, such as killing a dead process. `injector.py` decides when a fault is applied and reverted.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import errno
 import functools
@@ -32,9 +30,9 @@ from peerdisco_sim.world.processes import SimProcesses, WorkerFaults
 if TYPE_CHECKING:
     from peerdisco_sim.run.injector import Injector
 
-Undo = Callable[[], None]
-Params = Mapping[str, Any]
-Inflict = Callable[["Injector", list[str], Params], Undo | None]
+type Undo = Callable[[], None]
+type Params = Mapping[str, Any]
+type Inflict = Callable[["Injector", list[str], Params], Undo | None]
 NODE_FAULTS = (
     "disk_read_only",
     "disk_stalled",

@@ -6,8 +6,6 @@ that exits is restarted, as if by a supervisor. `recover` repairs the core, and 
 machine permanently broken. Each step is recorded with the names of its victims.
 """
 
-from __future__ import annotations
-
 import collections
 import functools
 from collections.abc import Callable, Mapping, Sequence

@@ -3,8 +3,6 @@
 See rule V3 in `simulations/RULES.md`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

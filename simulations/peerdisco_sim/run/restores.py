@@ -4,8 +4,6 @@ The node must refuse to run. The operator then puts the current disk back, which
 See rule N9.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import TYPE_CHECKING
 

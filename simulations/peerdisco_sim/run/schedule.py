@@ -6,8 +6,6 @@ Schedules are written by hand or by `campaign/swarm.py`, and reduced by `campaig
 processes. `faults.py` defines a fault's `kind`, and `targets.py` its `target`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from pathlib import Path

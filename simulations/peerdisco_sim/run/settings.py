@@ -7,12 +7,9 @@ rare branches. All nodes of a cluster receive the same values. Schedules store t
 the term that FoundationDB uses for its similar "buggify" technique.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import TypeVar
 
 from peerdisco.machine import SettingLookup
 from peerdisco.messages import WIRE
@@ -20,7 +17,6 @@ from peerdisco.spec.wire_versions import OLDEST_WIRE
 from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.streams import Stream
 
-T = TypeVar("T")
 _AT_AN_END = 0.5
 
 
@@ -142,7 +138,7 @@ def lookup_of(values: Mapping[str, Value]) -> SettingLookup:
     """
     values = {**SIMULATOR_DEFAULTS, **values}
 
-    def lookup(name: str, default: T) -> T:
+    def lookup[T](name: str, default: T) -> T:
         value = values.get(name, default)
         # Values come from JSON, which may have 4 for 4.0.
         return type(default)(value) if value is not default else default  # type: ignore[call-arg]  # settings are numbers

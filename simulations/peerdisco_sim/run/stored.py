@@ -5,8 +5,6 @@ that corrupt or destroy data read the disks too, so that no run destroys the las
 without recording it. Otherwise the rule that no acknowledged blob is lost could not be checked.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from peerdisco.node.runner.paths import PROBE

@@ -19,8 +19,6 @@ name the coordinator of its job, or a node with outputs of the job's earlier sta
 `coordinator:archiving` until a job has ended but is not archived yet.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
@@ -42,7 +40,7 @@ ROWS_MAX = 1000
 NEW_S = 15.0
 """The seconds after its first start during which a node counts as newly joined."""
 
-Terms = dict[str, int]
+type Terms = dict[str, int]
 
 
 class TargetResolver:

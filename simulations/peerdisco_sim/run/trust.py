@@ -9,8 +9,6 @@ find out whether data was lost (V1), as after any lost disk. If the repaired clu
 can lose a zone, one zone is cut off first (`outage.py`).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from itertools import combinations, takewhile

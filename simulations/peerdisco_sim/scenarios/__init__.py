@@ -4,8 +4,6 @@ A schedule with a `script` is run by a function here instead of by its workloads
 starts the nodes itself, which may run only a part of the daemon, and reports with `world.fail`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from pathlib import Path
 

@@ -10,8 +10,6 @@ linearizable and no append is lost or duplicated; that all members are equal in 
 after the fault phase every group works again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import Awaitable, Callable, Sequence
@@ -154,7 +152,7 @@ class RaftRun:
             try:
                 async with asyncio.timeout(REQUEST_TIMEOUT_S):
                     response = await ask(self._addresses[name], request)
-            except (OSError, TimeoutError):
+            except OSError, TimeoutError:
                 break
             if response.entries is not None or response.leader not in self._addresses:
                 return response.entries

@@ -7,8 +7,6 @@ for each request. Nothing is encrypted: what is tested here is Raft. The process
 fails, as a daemon does.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Callable, Mapping, Sequence
@@ -202,7 +200,7 @@ class RaftNode:
                 response = LedgerResponse(await self._work(group, request))
             except NotLeader as error:
                 response = LedgerResponse(leader=error.leader or "")
-            except (Dropped, Unknown):
+            except Dropped, Unknown:
                 pass
         write_frame(encode(response))
 

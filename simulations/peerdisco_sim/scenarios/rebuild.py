@@ -5,8 +5,6 @@ traffic is counted from the layout that drops the machine until the last blob ha
 Ideally all remaining links are saturated throughout.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 
 from peerdisco.node.node import Node

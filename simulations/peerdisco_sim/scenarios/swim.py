@@ -6,8 +6,6 @@ encryption and joining. A few nodes then lose power. All other nodes must notice
 not declare any running node dead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from base64 import b32encode
@@ -91,7 +89,7 @@ async def member(sim: SimNode, rows: list[Row], views: Views) -> None:
             sender = decode_member_list(request).sender
             _write(writer, await membership.serve_exchange(sender, request))
             await writer.drain()
-        except (OSError, asyncio.IncompleteReadError):
+        except OSError, asyncio.IncompleteReadError:
             pass
         finally:
             writer.close()

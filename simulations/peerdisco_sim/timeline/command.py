@@ -1,7 +1,5 @@
 """`peerdisco simulate timeline`: a run as one web page."""
 
-from __future__ import annotations
-
 import logging
 import time
 from pathlib import Path

@@ -5,8 +5,6 @@ shared page cannot load anything, wherever it is opened. Without scripts it stil
 and a table of the events, the last `TABLE_ROWS_MAX` if there are more.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import html

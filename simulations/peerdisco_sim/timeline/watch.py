@@ -3,8 +3,6 @@
 It changes nothing: samples are events outside of every node, and taps forward every call unchanged.
 """
 
-from __future__ import annotations
-
 import collections
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

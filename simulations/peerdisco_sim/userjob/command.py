@@ -1,7 +1,5 @@
 """`peerdisco simulate job`: a user's own job under faults."""
 
-from __future__ import annotations
-
 import atexit
 import shlex
 import sys

@@ -5,8 +5,6 @@ options, or a `Job` subclass. Its input is read once, here, and split into piece
 because the simulated world cannot read this machine's files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -34,7 +32,7 @@ USE_PROGRAM = (
 PIECES_PER_NODE = 4
 PIECE_BYTES_MIN = 1 << 10
 
-Source = type[Job] | Job | Callable[..., Any] | str | Path | Mapping[str, Any]
+type Source = type[Job] | Job | Callable[..., Any] | str | Path | Mapping[str, Any]
 """The ways to specify a job: a file, a `Job` class or instance, or a mapping of its functions."""
 
 

@@ -5,8 +5,6 @@ sorting behave as on a cluster. Grouping and everything distributed is replaced 
 A cluster with failures must produce the same records.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import functools
@@ -35,7 +33,7 @@ PACK = "pack"
 PLAIN = frozenset((str, int, bytes, bool, type(None)))
 """The types of most records. They are hashable and compare by value."""
 
-Records = collections.Counter[object]
+type Records = collections.Counter[object]
 """A job's results as a multiset, since the order across partitions is undefined."""
 
 

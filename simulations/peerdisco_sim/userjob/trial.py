@@ -1,7 +1,5 @@
 """Compares a job's results in one process, on a healthy cluster, and under faults."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ job. The cost of failures is measured at the nodes' runners: attempts started, a
 succeeded, and the virtual time that the jobs took.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from io import BytesIO

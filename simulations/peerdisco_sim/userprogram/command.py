@@ -1,7 +1,5 @@
 """`peerdisco simulate program`: a user's whole program under faults."""
 
-from __future__ import annotations
-
 import dataclasses
 import shlex
 import signal

@@ -1,7 +1,5 @@
 """Tests a program: two trials without faults, and then one trial for each planned fault."""
 
-from __future__ import annotations
-
 import sys
 import tempfile
 import time

@@ -4,8 +4,6 @@ The task's function has run by then, but the coordinator does not know it yet. T
 time to lose a node, and polling would miss it in a small job.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -3,8 +3,6 @@
 Pure: it does no I/O and reads no clock.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import hashlib
 import math
@@ -25,7 +23,7 @@ _EXACT_REPRS = ("builtins", "datetime", "decimal", "uuid")
 
 Row = tuple[tuple[str, str | float], ...]
 """The names and values of a row's columns. Every value but a finite float is a string."""
-Tables = dict[str, Counter[Row]]
+type Tables = dict[str, Counter[Row]]
 
 
 class Rows(msgspec.Struct, frozen=True):

@@ -1,7 +1,5 @@
 """`Settings`: the program to test, and how to test it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
@@ -87,7 +85,7 @@ class Settings:
         """Return the interval of each night, or the interval of the only run."""
         try:
             zone = ZoneInfo(self.timezone or "UTC")
-        except (ZoneInfoNotFoundError, ValueError, OSError):
+        except ZoneInfoNotFoundError, ValueError, OSError:
             raise BadInput(
                 f"unknown time zone {self.timezone!r}: use a name such as Europe/Oslo"
             ) from None

@@ -1,7 +1,5 @@
 """`Striker`: records the steps of a trial, and injects the trial's fault at its step."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import time

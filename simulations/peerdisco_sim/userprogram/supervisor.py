@@ -4,8 +4,6 @@ The processes use `peerdisco/client/simulating.py`. This protects against accide
 sandbox: code that does not use peerdisco's client never asks.
 """
 
-from __future__ import annotations
-
 import contextlib
 import queue
 import secrets
@@ -95,7 +93,7 @@ class Supervisor:
                 with connection.makefile("rb") as file:
                     event = msgspec.json.decode(file.readline(EVENT_BYTES_MAX), type=Event)
                 self._answer(Pause(event, connection))
-            except (OSError, msgspec.DecodeError, queue.Full):
+            except OSError, msgspec.DecodeError, queue.Full:
                 connection.close()
 
     def _answer(self, pause: Pause) -> None:

@@ -4,8 +4,6 @@ The names and the number of a table's part files differ from run to run, so only
 file that cannot be decoded counts as one row, which is its hash.
 """
 
-from __future__ import annotations
-
 import contextlib
 import csv
 import hashlib
@@ -40,7 +38,7 @@ _SQLITE_LOGS = ("-wal", "-shm", "-journal")
 _FLOAT = re.compile(r"-?(0|[1-9]\d{0,9}|(0|[1-9]\d{0,15})\.\d+(e[-+]?\d\d?)?)")
 """Matches a CSV cell that may be a rounded sum. Longer integers, such as IDs, must be equal."""
 
-Source = tuple[str, Iterable[object]]
+type Source = tuple[str, Iterable[object]]
 """The name of a table, and some of its records."""
 
 

@@ -1,7 +1,5 @@
 """`Testbed`: the temporary cluster, the shared folder and the environment of one trial."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

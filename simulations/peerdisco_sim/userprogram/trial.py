@@ -1,7 +1,5 @@
 """Runs a program, or all of its nights, on a new cluster with at most one fault."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import time

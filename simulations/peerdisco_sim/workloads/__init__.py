@@ -37,8 +37,6 @@ upgrade      one node after another changes to another version
 intruder     a program without the cluster's key sends to its nodes
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 
@@ -76,7 +74,7 @@ from peerdisco_sim.workloads.turnover import TurnoverWork
 from peerdisco_sim.workloads.versions import VersionsWork
 from peerdisco_sim.workloads.written import WrittenWork
 
-Factory = Callable[[Mapping[str, Value]], Workload]
+type Factory = Callable[[Mapping[str, Value]], Workload]
 
 WORKLOADS: Mapping[str, Factory] = {
     "tags": TagsWork,

@@ -8,8 +8,6 @@ J1  a job that was killed or has failed changes nothing
 J1  a reader sees each of the other writer's writes completely or not at all
 """
 
-from __future__ import annotations
-
 import asyncio
 import csv
 from collections import Counter

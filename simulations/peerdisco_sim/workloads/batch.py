@@ -1,7 +1,5 @@
 """Workloads that run jobs one at a time: word counts, sorts, joins, faulty jobs and PageRank."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping
 

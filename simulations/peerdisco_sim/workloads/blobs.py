@@ -5,8 +5,6 @@ with what was put (B2), whole and in ranges. An acknowledged blob is appended to
 in the end, the core must be able to read all blobs that the tag names, and all acknowledged ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The items of simulated maps and Executors, with their behaviour and their expected results."""
 
-from __future__ import annotations
-
 import zlib
 from collections import Counter
 from collections.abc import Iterator

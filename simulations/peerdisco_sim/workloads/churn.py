@@ -12,8 +12,6 @@ newest wire version, even after a rollback. Jobs of both wire versions then run 
 jobs of the older version restart when its last node is upgraded.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any

@@ -5,8 +5,6 @@ user sees the job as dead, or as ready if it finished first. Some jobs are run t
 jobs own the same blobs. Those blobs must survive the purge of one job.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Mapping

@@ -11,8 +11,6 @@ In slow jobs one reduce reads its inputs and then works on. If these are lost me
 or the node's death re-open maps, and it may end the job before they are done again.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence

@@ -6,8 +6,6 @@ Other workloads accept any delay until the faults end. This one waits for a faul
 `PROGRESS_S`, and then requires everything that the cluster would do if the nodes had stopped.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import itertools

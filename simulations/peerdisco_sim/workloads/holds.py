@@ -12,8 +12,6 @@ C5  only such a run holds the schedule
 C6  an undo removes that run's entry and no other, and only an accepted interval is skipped
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

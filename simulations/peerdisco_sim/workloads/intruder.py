@@ -5,8 +5,6 @@ None of this may have any effect. The host never appears as a member (M7), no no
 records genuine datagrams, and replays them unchanged, truncated or with flipped bits.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 
@@ -99,7 +97,7 @@ class IntruderWork(Work):
             ) as response:
                 if response.status < 400 or response.status >= 500:
                     self.wrong("M7 intruder not refused", f"{url}: {response.status}", name)
-        except (OSError, aiohttp.ClientError):
+        except OSError, aiohttp.ClientError:
             pass
 
     async def _talk(self, draws: Stream) -> None:

@@ -5,8 +5,6 @@ client uses threads. It sends each request to any node, and retries until it rec
 `rules/items.py` checks the responses, and `calls.py` defines the items.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections import Counter

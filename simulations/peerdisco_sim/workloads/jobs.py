@@ -7,8 +7,6 @@ While the job runs, the client reads its status from any node. The results must 
 single-process run, record for record. A job may fail only because of its own code or a fault.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence

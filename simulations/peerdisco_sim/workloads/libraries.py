@@ -3,8 +3,6 @@
 A map fails on a node that should have got no task. See `world/libraries.py` for the names.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import Iterator, Mapping

@@ -5,8 +5,6 @@ have no items in common, but may store their results under the same name. `rules
 the calls.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import Any

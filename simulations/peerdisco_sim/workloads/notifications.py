@@ -10,8 +10,6 @@ H2  no event is reported under two IDs, and no ID stands for two messages
 H3  a message is true, and losses and recoveries of the fault tolerance alternate
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress

@@ -4,8 +4,6 @@ Draining moves data while other things fail. A node that is drained when the fau
 drained. A small cluster cannot spare a node: there, only a preview is requested.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Mapping

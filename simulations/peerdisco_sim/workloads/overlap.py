@@ -5,8 +5,6 @@ Each record of the results shows the types that the last two stages have used, w
 final ones, and the records must be in order (J1). Some jobs are cached or resumed.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import replace

@@ -4,8 +4,6 @@ Whatever is paused, every job must have the correct result. A paused node must r
 the end, all are resumed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 

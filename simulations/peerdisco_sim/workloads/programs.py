@@ -10,8 +10,6 @@ This file is part of what a run sends, and therefore of its digest:
   The path of the checkout does not matter (`world/installation.py`).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -27,8 +25,8 @@ from peerdisco.spec.messages.stage_messages import StageSpec
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.world.foreign import STAGES
 
-Pairs = list[tuple[Any, Any]]
-Functions = Mapping[str, object]
+type Pairs = list[tuple[Any, Any]]
+type Functions = Mapping[str, object]
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,5 @@
 """A mock of a paid API, which simulated workers can reach regardless of network faults."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from typing import Any

@@ -4,8 +4,6 @@ Equal results are one blob with several owners. A purge on one node can therefor
 upload on another node, so that the replicas disagree about whether the blob is needed (rule V4).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 

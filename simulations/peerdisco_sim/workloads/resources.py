@@ -3,8 +3,6 @@
 `checkers/resources.py` judges what the nodes run. Here each job must end with the right result.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import Iterator, Mapping

@@ -6,8 +6,6 @@ the code, and each attempt draws the labels anew. So a stale output shows, and s
 two versions of one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import random

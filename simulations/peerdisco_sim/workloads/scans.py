@@ -7,8 +7,6 @@ the results once (J1). Its value shows the findings of its input, and how many n
 stage has read. Some stages divide a heavy label. Jobs share a cache, or resume one that has failed.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Iterable, Mapping

@@ -5,8 +5,6 @@ draws. Whatever ran twice, each number must be in the results once. Some stages 
 in which only the index of the outputs can show damage.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Iterable

@@ -7,8 +7,6 @@ C2  no run is doubled: the intervals of successful runs are disjoint, and each r
 C3  a run is accepted only after all earlier runs of its schedule have ended
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

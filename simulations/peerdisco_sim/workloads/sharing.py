@@ -4,8 +4,6 @@
 progress (J21), and each query must end with the right result.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import Iterator, Mapping

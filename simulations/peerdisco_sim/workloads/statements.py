@@ -5,8 +5,6 @@ a small query. `checkers/resources.py` and `checkers/ledger.py` judge the nodes'
 statement that is not killed must end with the right result, even if its task was displaced.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Mapping
 from typing import Any

@@ -5,8 +5,6 @@ client's session and number, so that repeating one after an unknown outcome must
 Occasionally an append has so many entries that the head of the tag has to be compacted.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Mapping

@@ -7,8 +7,6 @@ expire much sooner than a client would stop retrying. The rules for tags are in
 `rules/lifetimes.py`. In addition, a purged job must never reappear (J16).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress

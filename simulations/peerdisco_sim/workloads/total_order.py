@@ -3,8 +3,6 @@
 If a map ran again with different key ranges, its keys would be out of order.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from peerdisco.messages import AUTO_LABELS_MIN

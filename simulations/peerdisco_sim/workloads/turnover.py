@@ -7,8 +7,6 @@ be readable. A second tag references only its newest blob. Its earlier blobs bec
 the first tag adds them after all, possibly just after they were marked for deletion.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 

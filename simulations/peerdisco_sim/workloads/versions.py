@@ -7,8 +7,6 @@ each version that the history calls readable must have these entries, and their 
 (B10).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
@@ -27,7 +25,7 @@ CHANGES = ("append", "append", "replace", "replace", "replace", "delete", "rever
 PADDING = "raw://" + "x" * 4000
 """A second URL in each entry, so long that a few versions fill a page of the log."""
 
-Entries = tuple[tuple[str, ...], ...]
+type Entries = tuple[tuple[str, ...], ...]
 
 
 class VersionsWork(Work):

@@ -1,17 +1,13 @@
 """The base class of workloads, with clients, pacing and the reporting of violations."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
-from typing import TypeVar
 
 from peerdisco_sim.run.arena import Arena, Phase
 from peerdisco_sim.run.client import Client, ClientError
 from peerdisco_sim.run.schedule import Value, check_params
 from peerdisco_sim.streams import Stream
 
-T = TypeVar("T")
 API = "/api/v1"
 RECOVERY_TIMEOUT_S = 120.0
 """The time limit for a request after the cluster is repaired. Exceeding it is a violation."""

@@ -7,8 +7,6 @@ J1  a job that was killed or has failed leaves the tag as it was
 J1  a purge leaves the tag's parts, and J15 no others
 """
 
-from __future__ import annotations
-
 import asyncio
 import csv
 from collections import Counter

@@ -4,12 +4,10 @@ It implements the worker's `CallHost`. As in a real process, it is a separate lo
 continue while the daemon is paused or the task's thread is busy. They stop when the process ends.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from peerdisco.spec.calls.call_limits import CallGrant, CallRequest, CallResponse
 from peerdisco.spec.running_task import RUNNING, TaskFacts
@@ -19,8 +17,6 @@ from peerdisco_sim.world.loop import NodeLoop
 
 if TYPE_CHECKING:
     from peerdisco_sim.world.node import SimNode
-
-T = TypeVar("T")
 
 
 class CallLoop(NodeLoop):
@@ -82,7 +78,7 @@ class CallLoop(NodeLoop):
             self.on_grant(request, asked_at)
         return grant
 
-    async def in_thread(self, work: Callable[[], T]) -> T:
+    async def in_thread[T](self, work: Callable[[], T]) -> T:
         return await self.run_in_executor(None, work)
 
     async def enter(self, made: Any) -> None:

@@ -5,18 +5,15 @@ restarted node begins as a real daemon does: with its disk and nothing else. All
 called between runs, from `world.after` callbacks and from inside a node's code.
 """
 
-from __future__ import annotations
-
 import collections
 from collections.abc import Callable, Coroutine, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 from peerdisco_sim.network.network import Conditions
 from peerdisco_sim.world.node import SimNode
 from peerdisco_sim.world.world import World
 
-T = TypeVar("T")
-Main = Callable[..., Coroutine[Any, Any, object]]
+type Main = Callable[..., Coroutine[Any, Any, object]]
 
 _DRIFT_PPM_MAX = 100.0
 _SKEW_S_MAX = 2.0
@@ -126,7 +123,7 @@ class Cluster:
 
     # -- clients -----------------------------------------------------------------------------
 
-    def client(self, function: Callable[[], Coroutine[Any, Any, T]], *, timeout: float) -> T:
+    def client[T](self, function: Callable[[], Coroutine[Any, Any, T]], *, timeout: float) -> T:
         """Run a coroutine on a new machine; return its result or raise its exception.
 
         Raises TimeoutError when it takes more than `timeout` virtual seconds.

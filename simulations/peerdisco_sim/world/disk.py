@@ -7,15 +7,13 @@ stops only when its process ends. Errors are switched on and off in `faults`. Th
 survive process restarts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import math
 import os
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from peerdisco.machine import Space
 from peerdisco.spec.disk_space import reserve_of
@@ -25,11 +23,10 @@ from peerdisco_sim.world.filesystem import FileSystem, Inode, check_path
 if TYPE_CHECKING:
     from peerdisco_sim.world.node import SimNode
 
-T = TypeVar("T")
-Step = tuple[str, str, int]
+type Step = tuple[str, str, int]
 """One primitive step of a disk: its operation, its path and its size in bytes."""
 
-Steps = Generator[Step, None, T]
+type Steps[T] = Generator[Step, None, T]
 """A disk call as a generator that yields each step. A failing step's OSError is thrown into it."""
 
 _TEMPORARY_SUFFIX = ".new"
@@ -187,7 +184,7 @@ class SimDisk:
 
     # -- time and faults ---------------------------------------------------------------------
 
-    async def call(self, steps: Steps[T]) -> T:
+    async def call[T](self, steps: Steps[T]) -> T:
         """Run a disk call as a series of steps, and return its result.
 
         Each step takes virtual time, and may fail because of an injected fault.
@@ -289,7 +286,7 @@ class _Call:
         self.step: Step = ("", "", 0)
 
 
-def _after(step: Step, effect: Callable[[], T]) -> Steps[T]:
+def _after[T](step: Step, effect: Callable[[], T]) -> Steps[T]:
     yield step
     return effect()
 

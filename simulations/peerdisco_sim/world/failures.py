@@ -3,8 +3,6 @@
 asyncio would swallow an assertion that is raised in a callback.
 """
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ from the bytes that are counted here. After `revoke` the process is dead: its la
 `finally` blocks that run when its generator is closed, change nothing.
 """
 
-from __future__ import annotations
-
 import errno
 import io
 import os

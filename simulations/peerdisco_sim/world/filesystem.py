@@ -9,8 +9,6 @@ Linux does.
 Synchronous and without time; `disk.py` gives it delays and errors, `files.py` a worker's view.
 """
 
-from __future__ import annotations
-
 import errno
 import functools
 import os
@@ -76,8 +74,8 @@ class Inode:
         self.durable[offset : offset + size] = self.data[offset : offset + size]
 
 
-Directory = dict[str, "Inode | Directory"]
-Change = Callable[["Tree"], None]
+type Directory = dict[str, "Inode | Directory"]
+type Change = Callable[["Tree"], None]
 
 
 class Tree:

@@ -5,8 +5,6 @@ up what they get, label by label. Between stages the counts are plain text. The 
 `peerdisco/worker/foreign/task.py`.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Generator
 from typing import BinaryIO
@@ -82,7 +80,7 @@ class SimForeignTask(Task):
         self.arrived = []
         inputs.complete = not self.lacks_inputs
 
-    def _worker(self) -> Generator[bytes, object, None]:
+    def _worker(self) -> Generator[bytes, object]:
         """Act as the worker: yield the frames that it writes, and receive the response payloads."""
         yield encode_frame("WORKER", {"version": VERSION, "pid": 1})
         task = yield encode_frame("TASK")

@@ -5,8 +5,6 @@ behave differently in each checkout. Workers therefore report files relative to 
 The hygiene checker verifies that no path is sent in any other way (N8).
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import sysconfig

@@ -5,8 +5,6 @@ version there. `all` stands for every node. An environment whose lock file conta
 fails to build on n1.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager

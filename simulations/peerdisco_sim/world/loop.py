@@ -6,8 +6,6 @@ production. Only the clock, the queues and the few private methods that access s
 Operations that are not simulated raise `EscapedSimulation`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import contextvars
@@ -16,7 +14,7 @@ import socket
 import ssl as ssl_module
 from asyncio import base_events, sslproto
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from peerdisco_sim.network import addresses
 from peerdisco_sim.network.handshake import Dial, Listener
@@ -29,7 +27,6 @@ if TYPE_CHECKING:
     from peerdisco_sim.network.tcp import End
     from peerdisco_sim.world.node import SimNode
 
-T = TypeVar("T")
 _EXECUTOR_S_MIN = 50e-6
 _EXECUTOR_S_MAX = 500e-6
 
@@ -113,7 +110,7 @@ class NodeLoop(base_events.BaseEventLoop):
         if handle._scheduled:  # type: ignore[attr-defined]  # private to asyncio
             self.world.timer_cancelled()
 
-    def create_task(  # type: ignore[override]  # newer versions pass more keywords
+    def create_task[T](  # type: ignore[override]  # newer versions pass more keywords
         self,
         coro: Coroutine[Any, Any, T],
         *,
@@ -138,7 +135,7 @@ class NodeLoop(base_events.BaseEventLoop):
     def create_future(self) -> asyncio.Future[Any]:
         return SimFuture(loop=self)
 
-    def run_in_executor(  # type: ignore[override]  # typeshed's variadic signature
+    def run_in_executor[T](  # type: ignore[override]  # typeshed's variadic signature
         self, executor: Any, func: Callable[..., T], *args: Any
     ) -> asyncio.Future[T]:
         """Run the function on this thread after a short delay, as threads are not simulated."""
@@ -152,7 +149,7 @@ class NodeLoop(base_events.BaseEventLoop):
                 return
             try:
                 result = context.run(func, *args)
-            except (SystemExit, KeyboardInterrupt):
+            except SystemExit, KeyboardInterrupt:
                 raise
             except StopIteration as error:
                 future.set_exception(RuntimeError(f"{func!r} raised {error!r}"))
@@ -360,7 +357,7 @@ for _name in _NOT_SIMULATED.split():
     setattr(NodeLoop, _name, _escape)
 
 
-class SimTask(asyncio.Task[T]):
+class SimTask[T](asyncio.Task[T]):
     """An asyncio task whose hash is a serial number, so that it is the same in every replay.
 
     `TaskGroup`, `all_tasks` and `asyncio.wait` keep tasks in sets, and a set's order follows the
@@ -385,7 +382,7 @@ class SimTask(asyncio.Task[T]):
         return self._order
 
 
-class SimFuture(asyncio.Future[T]):
+class SimFuture[T](asyncio.Future[T]):
     """An asyncio future whose hash is a serial number, so that it is the same in every replay.
 
     The number is assigned on first use, which is rare: few futures are ever put into a set.

@@ -4,8 +4,6 @@ Disk, stores and the process table belong to the node and outlive its processes;
 and entropy are new at every boot and follow from `seed/node/boot/name`.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from peerdisco.machine import Machine, MetadataStore, SettingLookup, default_setting

@@ -5,8 +5,6 @@ A transfer is therefore subject to all simulated network and disk faults, and to
 movers.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncGenerator, Callable, Sequence
@@ -65,7 +63,7 @@ class SimMovers(NoMovers):
         ranges: Sequence[FileRange],
         target: FileWriter | asyncio.Transport | None,
         hashes: Sequence[bytes] = (),
-    ) -> AsyncGenerator[int, None]:
+    ) -> AsyncGenerator[int]:
         assert not isinstance(target, asyncio.Transport), "these movers take no client"
         with suppress(OSError):
             async with aclosing(self._pieces(node, ranges)) as pieces:
@@ -84,7 +82,7 @@ class SimMovers(NoMovers):
 
     async def _pieces(
         self, node: str, ranges: Sequence[FileRange]
-    ) -> AsyncGenerator[tuple[int, bytes, bytes], None]:
+    ) -> AsyncGenerator[tuple[int, bytes, bytes]]:
         """Yield `(range index, piece, hash)`. The hash is empty except for a range's last piece."""
         held = bytearray()
         source = self._read(ranges) if node == self._peers.me else self._fetch(node, ranges)
@@ -100,12 +98,12 @@ class SimMovers(NoMovers):
                     yield number, piece, hasher.digest() if count == left else b""
             await anext(source, None)
 
-    async def _fetch(self, node: str, ranges: Sequence[FileRange]) -> AsyncGenerator[bytes, None]:
+    async def _fetch(self, node: str, ranges: Sequence[FileRange]) -> AsyncGenerator[bytes]:
         async with self._peers.fetch(node, READ, encode(ranges), timeout=self._timeout_s) as pieces:
             async for piece in pieces:
                 yield piece
 
-    async def _serve(self, _peer: str, body: bytes) -> AsyncGenerator[bytes, None]:
+    async def _serve(self, _peer: str, body: bytes) -> AsyncGenerator[bytes]:
         for file_range in decode(body, tuple[FileRange, ...]):
             check_served(file_range[0])
             async with aclosing(self._read([file_range])) as pieces:
@@ -113,7 +111,7 @@ class SimMovers(NoMovers):
                     await self._survive()
                     yield piece
 
-    async def _read(self, ranges: Sequence[FileRange]) -> AsyncGenerator[bytes, None]:
+    async def _read(self, ranges: Sequence[FileRange]) -> AsyncGenerator[bytes]:
         for path, offset, size in ranges:
             async with aclosing(read_file(self._disk, path, offset, offset + size)) as pieces:
                 async for piece in pieces:

@@ -8,12 +8,10 @@ was not synced may be lost. Either way the dead process's tasks stay referenced 
 ends: dropping them would run `finally` blocks, which no crash ever does.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 from peerdisco_sim.network.addresses import node_ip
 from peerdisco_sim.network.sockets import Ports
@@ -25,7 +23,6 @@ if TYPE_CHECKING:
     from peerdisco_sim.network.tcp import End
     from peerdisco_sim.world.world import World
 
-T = TypeVar("T")
 _UPTIME_S_MAX = 1_000_000.0
 
 
@@ -115,7 +112,7 @@ class SimNode:
 
     # -- processes ---------------------------------------------------------------------------
 
-    def boot(self, main: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
+    def boot[T](self, main: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
         """Start a process that runs `main`. When it exits, its sockets and workers are closed.
 
         An unhandled exception in `main` is a failure of the world.
@@ -124,7 +121,7 @@ class SimNode:
         task.add_done_callback(self._main_ended)
         return task
 
-    def _start_process(self, main: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
+    def _start_process[T](self, main: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
         assert not self.is_running, f"{self.name} runs already"
         if not self.is_powered:
             self.is_powered = True
@@ -135,11 +132,11 @@ class SimNode:
         self.main = task = self.spawn(main())
         return task
 
-    def run(self, function: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
+    def run[T](self, function: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
         """Start a process like `boot`, but raise its exceptions in whoever awaits the task."""
         return self._start_process(function)
 
-    def spawn(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def spawn[T](self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Start a task in the machine's running process, from outside that process."""
         assert self.loop is not None
         assert not self.loop.dead, f"{self.name} is down"

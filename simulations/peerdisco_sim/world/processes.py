@@ -7,8 +7,6 @@ crash, and it exits with its node's daemon. As with a real pipe, responses that 
 a kill can still be read. Rate-limited calls run concurrently, on a `CallLoop`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import io
@@ -40,11 +38,11 @@ _LIES = (-1, 0, 7, 1 << 60)
 class WorkerService(Protocol):
     """The code inside a worker (`peerdisco.worker.service.Service`)."""
 
-    def handle(self, frame: bytes) -> Generator[bytes, bytes | None, None]:
+    def handle(self, frame: bytes) -> Generator[bytes, bytes | None]:
         """Handle a request frame, and yield the response frames."""
 
 
-ServiceFactory = Callable[[SimFiles], WorkerService]
+type ServiceFactory = Callable[[SimFiles], WorkerService]
 
 
 @dataclass(frozen=True, slots=True)
@@ -214,7 +212,7 @@ class SimProcess:
         self._service: WorkerService | None = None
         self._inbox: collections.deque[bytes] = collections.deque()
         self._outbox: collections.deque[bytes] = collections.deque()
-        self._responses: Generator[bytes, bytes | None, None] | None = None
+        self._responses: Generator[bytes, bytes | None] | None = None
         self.request = self.response = b""
         self.spent_s = 0.0
         self.is_doomed = False

@@ -5,8 +5,6 @@ those), only important events: faults, elections, changes of members, phases of 
 violations.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Callable, Iterator
@@ -15,7 +13,7 @@ from dataclasses import dataclass, field
 from peerdisco_sim.world.world import World
 
 EVENTS_MAX = 2_000_000
-Data = dict[str, float | int | str | bool]
+type Data = dict[str, float | int | str | bool]
 
 
 @dataclass(frozen=True, slots=True)

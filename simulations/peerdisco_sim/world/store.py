@@ -6,8 +6,6 @@ not at all, at random. The same holds for a group whose commit failed, and the s
 until it is reopened.
 """
 
-from __future__ import annotations
-
 import asyncio
 import bisect
 import copy

@@ -11,8 +11,6 @@ The world does not depend on disks, processes or peerdisco. Read `loop.py` next,
 `network/network.py`. Scenarios use the interface in `cluster.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import asyncio.events as asyncio_events
 import collections
@@ -28,7 +26,7 @@ from array import array
 from collections.abc import Callable, Coroutine, Generator, Iterator
 from contextlib import contextmanager, suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, Self
 
 from peerdisco_sim.errors import Deadlock, EscapedSimulation
 from peerdisco_sim.network.ambient import Ambient
@@ -41,7 +39,6 @@ if TYPE_CHECKING:
     from peerdisco_sim.world.loop import NodeLoop
     from peerdisco_sim.world.node import SimNode
 
-T = TypeVar("T")
 Event = tuple[float, int, Callable[[Any], None] | None, Any]
 """A heap entry: time, serial number, and a function and its argument, or None and a timer."""
 
@@ -133,7 +130,7 @@ class World:
         """Advance virtual time by `seconds`; returns early when a failure is recorded."""
         self.run_until(self.now + seconds)
 
-    def run_until_done(self, future: asyncio.Future[T], timeout: float) -> T:
+    def run_until_done[T](self, future: asyncio.Future[T], timeout: float) -> T:
         """Run the simulation until `future` is done, and return its result or raise its exception.
 
         Raises TimeoutError after `timeout` virtual seconds, and Deadlock if no event is left that

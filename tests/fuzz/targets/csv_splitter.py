@@ -3,8 +3,6 @@
 The first bytes of an input choose the dialect and the sizes, and the rest is the table.
 """
 
-from __future__ import annotations
-
 import csv
 import io
 from itertools import islice

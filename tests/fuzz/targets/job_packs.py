@@ -3,8 +3,6 @@
 An accepted spec is written to the job's log, from which every voter must read the same.
 """
 
-from __future__ import annotations
-
 import json
 import struct
 from contextlib import suppress

@@ -3,8 +3,6 @@
 FUZZ_LIBRARY names a build of it with sanitizers, which end the process at a wrong access.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import sys

@@ -4,8 +4,6 @@ No mutation passes a checksum. So the first byte of an input says which layer th
 layers around it are added here.
 """
 
-from __future__ import annotations
-
 import io
 import pickle
 import struct

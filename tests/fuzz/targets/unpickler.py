@@ -1,7 +1,5 @@
 """The restricted unpickler builds what pickle builds or raises its own errors, and runs no code."""
 
-from __future__ import annotations
-
 import array
 import collections
 import dataclasses
@@ -201,5 +199,5 @@ def described(value, depth=4):
         return type(value), [described(part, depth - 1) for part in value]
     try:
         return type(value), repr(value)
-    except (AttributeError, ValueError, RecursionError):
+    except AttributeError, ValueError, RecursionError:
         return type(value)

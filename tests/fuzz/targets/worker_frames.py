@@ -3,8 +3,6 @@
 Workers in other languages send Disco's frames of JSON, and our own send CBOR.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import suppress

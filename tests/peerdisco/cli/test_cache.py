@@ -1,7 +1,5 @@
 """`peerdisco cache`, on what real jobs have stored."""
 
-from __future__ import annotations
-
 import json
 import re
 import uuid

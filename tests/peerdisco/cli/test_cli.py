@@ -1,7 +1,5 @@
 """The commands, as scripts and people use them."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Settings from files, the environment and options: precedence and errors."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

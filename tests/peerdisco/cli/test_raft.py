@@ -1,7 +1,5 @@
 """`peerdisco raft`: its output, and the question before a recovery."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """`peerdisco ddfs gc`, `peerdisco layout` and `peerdisco dht`: their output and questions."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import time

@@ -1,7 +1,5 @@
 """`ddfs://` through the interface of fsspec."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import random

@@ -1,7 +1,5 @@
 """Jobs through the client."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import io

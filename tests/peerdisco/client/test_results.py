@@ -1,7 +1,5 @@
 """Results with objects of the program's own classes."""
 
-from __future__ import annotations
-
 import sys
 from dataclasses import dataclass
 

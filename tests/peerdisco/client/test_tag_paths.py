@@ -1,7 +1,5 @@
 """Every tag has a unique path that is safe on disks."""
 
-from __future__ import annotations
-
 import itertools
 import random
 

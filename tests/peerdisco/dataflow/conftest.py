@@ -1,7 +1,5 @@
 """Files in a dictionary, and how to read what was written there; tests with and without C."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

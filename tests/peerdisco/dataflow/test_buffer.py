@@ -1,7 +1,5 @@
 """A record that cannot be stored fails the task that made it, which says which one it was."""
 
-from __future__ import annotations
-
 import pickle
 import threading
 from typing import Any

@@ -1,7 +1,5 @@
 """The map side: nothing is lost between a function and its segments, whatever the memory limit."""
 
-from __future__ import annotations
-
 import pickle
 import weakref
 from collections import Counter

@@ -1,7 +1,5 @@
 """Tables as people save them: whole rows, the right columns, or an error that says what to do."""
 
-from __future__ import annotations
-
 import csv
 import gzip
 import io

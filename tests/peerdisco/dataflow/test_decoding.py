@@ -1,7 +1,5 @@
 """The lines of a text, whatever its encoding and its line ends."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

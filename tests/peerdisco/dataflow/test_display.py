@@ -1,7 +1,5 @@
 """Values of results: readable, on one line, and as JSON for other programs."""
 
-from __future__ import annotations
-
 import collections
 import datetime as dt
 import decimal

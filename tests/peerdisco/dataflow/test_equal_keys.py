@@ -1,7 +1,5 @@
 """What Python takes for one key gets one label, whatever types the tasks have made it of."""
 
-from __future__ import annotations
-
 import collections
 import datetime as dt
 import decimal
@@ -48,7 +46,7 @@ MOMENTS = st.datetimes(
 def _number_alike(number, kind):
     try:
         alike = kind(number)
-    except (ValueError, OverflowError):  # nan and inf are no fractions
+    except ValueError, OverflowError:  # nan and inf are no fractions
         return number
     return alike if alike == number else number
 

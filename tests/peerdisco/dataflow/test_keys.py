@@ -1,7 +1,5 @@
 """Partitions are the same in every process, and equal keys are never parted."""
 
-from __future__ import annotations
-
 import collections
 import datetime as dt
 import decimal

@@ -1,7 +1,5 @@
 """Unsorted input of a reduce is complete, whatever was gathered."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Scalars and arrays of numpy come back without trust, and numpy is told nothing unchecked."""
 
-from __future__ import annotations
-
 import datetime as dt
 import pickle
 from typing import Any, cast

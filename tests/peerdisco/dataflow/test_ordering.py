@@ -1,7 +1,5 @@
 """Sorted input is sorted and complete, in memory and through files."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 from itertools import islice, permutations
 from operator import itemgetter

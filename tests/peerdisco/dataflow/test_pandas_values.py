@@ -1,7 +1,5 @@
 """Moments, columns and tables of pandas come back without trust."""
 
-from __future__ import annotations
-
 import datetime as dt
 import pickle
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Data classes, named tuples and enums are rebuilt from classes that the program has loaded."""
 
-from __future__ import annotations
-
 import enum
 import pickle
 import sys
@@ -64,7 +62,7 @@ class Frozen:
 
 
 @dataclass
-class Box(Generic[T]):
+class Box(Generic[T]):  # noqa: UP046 - programs use this form too
     content: T
 
 
@@ -264,7 +262,7 @@ def test_builtin_constructors_cannot_be_called_on_a_user_object(name):
     for argument in (pickled, b"(" + pickled + b"l"):  # itself, and in a list
         try:
             loaded(b"\x80\x02cbuiltins\n" + name.encode() + b"\n" + argument + b"\x85R.")
-        except (CorruptRecords, UnsafeRecord):
+        except CorruptRecords, UnsafeRecord:
             continue
         assert name in ("list", "tuple", "set"), f"{name} took it"
 

@@ -1,7 +1,5 @@
 """Copies of records keep the identity that a combiner needs, and share what has not changed."""
 
-from __future__ import annotations
-
 import pickle
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Counting equal records never changes one."""
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import chain
 from typing import Any

@@ -1,7 +1,5 @@
 """Records are taken as they are at that moment, and errors of their iterator are never lost."""
 
-from __future__ import annotations
-
 import pickle
 import threading
 from collections import OrderedDict, defaultdict, deque

@@ -1,7 +1,5 @@
 """Reading a stranger's records never runs the stranger's code."""
 
-from __future__ import annotations
-
 import collections
 import datetime as dt
 import decimal

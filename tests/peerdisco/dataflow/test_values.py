@@ -1,7 +1,5 @@
 """Values that only hold data come back without trust, as what they were."""
 
-from __future__ import annotations
-
 import array
 import collections
 import datetime as dt

@@ -1,7 +1,5 @@
 """Real daemons: a cluster of three that all tests share, and nodes of single tests."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

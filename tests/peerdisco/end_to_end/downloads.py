@@ -1,7 +1,5 @@
 """Downloads exported results from a node over HTTP."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

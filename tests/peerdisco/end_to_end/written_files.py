@@ -1,7 +1,5 @@
 """Compares a job's written parts with a single saved file."""
 
-from __future__ import annotations
-
 from peerdisco.client.storage.parts import PartCache
 
 

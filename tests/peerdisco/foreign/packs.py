@@ -1,7 +1,5 @@
 """Disco's job packs, as clients in any language make them."""
 
-from __future__ import annotations
-
 import json
 import struct
 import zipfile

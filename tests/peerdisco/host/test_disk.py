@@ -1,7 +1,5 @@
 """The host disk keeps the promises of `peerdisco.machine.Disk`."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import fcntl

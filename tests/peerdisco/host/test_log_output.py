@@ -1,7 +1,5 @@
 """A reader of standard error that stalls never blocks the node."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

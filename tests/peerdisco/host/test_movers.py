@@ -1,7 +1,5 @@
 """Real and simulated movers between two nodes with mutual TLS on loopback, judged alike."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

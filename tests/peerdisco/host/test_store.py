@@ -1,7 +1,5 @@
 """The SQLite store keeps the promises of `peerdisco.machine.MetadataStore`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Runs a map's blocks against an in-memory blob store."""
 
-from __future__ import annotations
-
 import io
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Blocks and batches without a cluster, on files in memory, as the simulator has them."""
 
-from __future__ import annotations
-
 import gc
 import itertools
 import random

@@ -1,7 +1,5 @@
 """Peerdisco can be installed with and without a C compiler, and says which it was."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

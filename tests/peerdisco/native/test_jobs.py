@@ -1,7 +1,5 @@
 """A job on a real node has the usual result without the compiled loops."""
 
-from __future__ import annotations
-
 from peerdisco import Job, native, result_iterator
 from peerdisco.demo.nodes import DaemonProcess
 from tests.peerdisco.end_to_end.conftest import client

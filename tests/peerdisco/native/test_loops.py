@@ -1,7 +1,5 @@
 """The compiled loops do what Python does, with any records, and keep no reference to them."""
 
-from __future__ import annotations
-
 import gc
 import pickle
 import random

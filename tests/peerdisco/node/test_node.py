@@ -1,7 +1,5 @@
 """How a node stops."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

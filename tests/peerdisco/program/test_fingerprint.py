@@ -1,7 +1,5 @@
 """Equal fingerprints mean that no function could tell two values apart."""
 
-from __future__ import annotations
-
 import collections
 import copy
 import datetime as dt

@@ -1,7 +1,5 @@
 """Whose a connection within this machine is."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -1,7 +1,5 @@
 """The table of job options agrees with everything that it describes."""
 
-from __future__ import annotations
-
 import inspect
 
 import pytest

@@ -1,7 +1,5 @@
 """A worker's Service on a directory, and jobs to run in it."""
 
-from __future__ import annotations
-
 import pytest
 
 from peerdisco import jobpack

@@ -1,7 +1,5 @@
 """Real task processes for tests, which begin with the node's side of them."""
 
-from __future__ import annotations
-
 import asyncio
 from io import BytesIO
 from pathlib import Path
@@ -106,5 +104,5 @@ async def until(condition):
 def is_gone(pid):
     try:
         return ") Z" in Path(f"/proc/{pid}/stat").read_text()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return True

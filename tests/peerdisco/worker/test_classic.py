@@ -1,7 +1,5 @@
 """What Disco's classic worker gave to the functions of a job beside their input."""
 
-from __future__ import annotations
-
 import gzip
 import io
 from functools import partial

@@ -1,7 +1,5 @@
 """Shell commands as the map and the reduce of a job."""
 
-from __future__ import annotations
-
 import subprocess
 
 import msgspec

@@ -1,7 +1,5 @@
 """A job that would lose records, or split a group, gives the right result or fails."""
 
-from __future__ import annotations
-
 import csv
 from itertools import starmap
 

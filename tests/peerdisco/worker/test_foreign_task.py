@@ -1,7 +1,5 @@
 """Tasks of workers in other languages: programs that speak the protocol, well or badly."""
 
-from __future__ import annotations
-
 import os
 import re
 import socket

@@ -1,7 +1,5 @@
 """A task has a process of its own: what its code sees, and that nothing of it reaches another."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import pickle

@@ -1,7 +1,5 @@
 """A program's code behaves in a task process as it does in the program, whose files are gone."""
 
-from __future__ import annotations
-
 import importlib
 import linecache
 import shutil

@@ -1,7 +1,5 @@
 """Whatever the form of a function, its job has all records or fails."""
 
-from __future__ import annotations
-
 import functools
 import gc
 

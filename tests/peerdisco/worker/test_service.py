@@ -1,7 +1,5 @@
 """One frame in, frames out: progress, packs, and nonsense."""
 
-from __future__ import annotations
-
 import gc
 
 import pytest

@@ -1,7 +1,5 @@
 """What the functions of a pipeline's stage get, and what becomes of what they write."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import msgspec

@@ -1,7 +1,5 @@
 """What the functions of a classic job get, and what becomes of what they yield."""
 
-from __future__ import annotations
-
 import bz2
 import gzip
 import lzma

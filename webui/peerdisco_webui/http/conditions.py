@@ -3,8 +3,6 @@
 A tag's ETag is its version in quotes, and a blob's ETag is its ID. Both are strong ETags.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

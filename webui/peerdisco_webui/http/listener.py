@@ -5,8 +5,6 @@ authenticate it. It therefore counts towards the limit from then until one of it
 authorized.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import logging

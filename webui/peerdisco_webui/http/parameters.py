@@ -3,8 +3,6 @@
 The handlers parse the values with `wire.py` and `conditions.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Annotated, ClassVar

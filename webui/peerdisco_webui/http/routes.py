@@ -4,11 +4,8 @@ The handlers of the REST API declare their routes with `@Operation`. Both the ro
 OpenAPI description are built from those declarations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import KW_ONLY, dataclass
-from typing import TypeVar
 
 from aiohttp import web
 
@@ -16,9 +13,8 @@ from peerdisco_webui.http.parameters import Parameter
 from peerdisco_webui.http.security import Access
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
-Method = TypeVar("Method", bound=Callable[..., Awaitable[web.StreamResponse]])
 
-Content = type | str | tuple[type | str | None, ...] | None
+type Content = type | str | tuple[type | str | None, ...] | None
 """A body: a struct for JSON, the media type of other data, None for no body, or alternatives."""
 BYTES = "application/octet-stream"
 
@@ -65,7 +61,9 @@ class Operation:
     summary: str = ""
     checks_token: bool = False
 
-    def __call__(self, handler: Method) -> Method:
+    def __call__[Method: Callable[..., Awaitable[web.StreamResponse]]](
+        self, handler: Method
+    ) -> Method:
         vars(handler).setdefault("operations", []).insert(0, self)
         return handler
 

@@ -16,8 +16,6 @@ Everything is refused unless it passes all of these, in this order:
 Anyone who may submit a job can run code on every node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import binascii
@@ -153,7 +151,7 @@ def token_of(request: web.Request) -> str:
     if scheme.lower() == "basic":
         try:
             return base64.b64decode(value.strip(), validate=True).decode().partition(":")[2]
-        except (binascii.Error, UnicodeDecodeError):
+        except binascii.Error, UnicodeDecodeError:
             return ""
     return ""
 
@@ -245,7 +243,7 @@ class Guard:
             return
         try:
             await self.authorize.confirm(token)
-        except (Unauthorized, OSError):
+        except Unauthorized, OSError:
             # A stale cookie must not lock out a local user who needs no token.
             if hdrs.AUTHORIZATION in request.headers or not self.authorize.trusts(request):
                 raise

@@ -9,15 +9,12 @@ aiohttp's own decompression is turned off, because it would run before authoriza
 blob must be stored as it was sent. Text and JSON bodies are decompressed here, piece by piece.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import zlib
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from contextlib import aclosing
 from dataclasses import dataclass
-from typing import TypeVar
 from urllib.parse import unquote
 
 import msgspec
@@ -43,8 +40,6 @@ from peerdisco_common.rest.messages import (
 )
 from peerdisco_common.urls import lists_code
 from peerdisco_webui.http.security import TOKEN_NAME, refuse_read_only
-
-T = TypeVar("T")
 
 JSON_BYTES_MAX = 32 << 20
 ITEMS_MAX = 2_000_000
@@ -171,14 +166,14 @@ def check_json_size(body: bytes) -> bytes:
     return body
 
 
-async def offload(size: int, function: Callable[..., T], *arguments: object) -> T:
+async def offload[T](size: int, function: Callable[..., T], *arguments: object) -> T:
     """Call a function directly, or in a thread if its input is large enough to block the loop."""
     if size <= OFFLOAD_BYTES:
         return function(*arguments)
     return await asyncio.get_running_loop().run_in_executor(None, function, *arguments)
 
 
-async def read_json(request: web.Request, kind: type[T], limit: int | None = None) -> T:
+async def read_json[T](request: web.Request, kind: type[T], limit: int | None = None) -> T:
     """Read a JSON body and decode it as `kind`. `limit` replaces JSON_BYTES_MAX.
 
     Raises BadRequest, which names the invalid field.
@@ -190,7 +185,7 @@ async def read_json(request: web.Request, kind: type[T], limit: int | None = Non
         raise BadRequest(f"invalid request body: {error}") from None
 
 
-async def stream_body(request: web.Request) -> AsyncGenerator[bytes, None]:
+async def stream_body(request: web.Request) -> AsyncGenerator[bytes]:
     """Yield the request body in pieces, without decompressing it.
 
     Raises if the client disconnects, so a truncated body never looks complete.
@@ -200,12 +195,12 @@ async def stream_body(request: web.Request) -> AsyncGenerator[bytes, None]:
             yield piece[start : start + PIECE_BYTES_MAX]
 
 
-def stream_text(request: web.Request) -> AsyncGenerator[bytes, None]:
+def stream_text(request: web.Request) -> AsyncGenerator[bytes]:
     """Yield the request body in pieces, decompressed according to its `Content-Encoding`."""
     return decompress_stream(stream_body(request), request.headers.get(hdrs.CONTENT_ENCODING, ""))
 
 
-async def receive_body(request: web.Request) -> AsyncGenerator[bytes, None]:
+async def receive_body(request: web.Request) -> AsyncGenerator[bytes]:
     """Yield the request body as it arrives. Raises TooSlow if the upload stalls or is too slow."""
     content = request.content
     clock = asyncio.get_running_loop().time
@@ -366,9 +361,7 @@ def tag_name(request: web.Request) -> str:
     return name
 
 
-async def decompress_stream(
-    pieces: AsyncIterator[bytes], coding: str
-) -> AsyncGenerator[bytes, None]:
+async def decompress_stream(pieces: AsyncIterator[bytes], coding: str) -> AsyncGenerator[bytes]:
     """Decompress a stream into pieces of at most PIECE_BYTES, whatever the compression ratio.
 
     A value that is no registered coding is ignored. Raises WrongMediaType for an unsupported

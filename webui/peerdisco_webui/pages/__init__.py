@@ -4,8 +4,6 @@
 user reloads them. Everything that the pages show or do is also available in the REST API.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from peerdisco_webui.http.routes import Route

@@ -1,7 +1,5 @@
 """The web UI's front page, the list of cluster events, and the page of each node."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from aiohttp import web

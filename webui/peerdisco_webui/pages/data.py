@@ -1,7 +1,5 @@
 """The web UI's pages for browsing tags, listing deleted tags, and showing one tag's files."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import suppress

@@ -1,13 +1,11 @@
 """Renders the web UI's pages, and provides their common layout, headers and static files."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TypeVar, cast
+from typing import cast
 
 from aiohttp import hdrs, web
 
@@ -21,8 +19,6 @@ from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import GRANTED, Access, session_cookie
 from peerdisco_webui.http.wire import BROWSER_CHALLENGE
 from peerdisco_webui.ports import Cluster
-
-T = TypeVar("T")
 
 REFRESH_HEADER = "X-Peerdisco-Refresh"
 """The header that marks an open page's automatic refresh, which may be answered from a cache."""
@@ -71,7 +67,7 @@ class Page:
         return self
 
 
-PageHandler = Callable[[web.Request], Awaitable[Page]]
+type PageHandler = Callable[[web.Request], Awaitable[Page]]
 """A function that builds a page. It may use only the URL and the access level of the request.
 
 Rendered pages are shared between requests that agree in these two.
@@ -193,7 +189,7 @@ class Frame:
                 shared.until = now() + SHARED_S
             return shared.html
 
-    async def read_shared(
+    async def read_shared[T](
         self, request: web.Request, read: Callable[[str], Awaitable[T]], key: str
     ) -> T:
         """Call `read(key)`, sharing one call among pages that refresh at the same time."""

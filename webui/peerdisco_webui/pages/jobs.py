@@ -1,7 +1,5 @@
 """The web UI's list of jobs, and the page of a single job with its tabs."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sys
@@ -41,8 +39,8 @@ STATUS_TIMEOUT_S = 1.0
 DETAILS_TIMEOUT_S = 1.5
 KNOWN_MAX = 32
 
-Values = dict[str, object]
-Tab = Callable[[web.Request, JobView], Awaitable[Values]]
+type Values = dict[str, object]
+type Tab = Callable[[web.Request, JobView], Awaitable[Values]]
 
 
 class _Results(NamedTuple):
@@ -123,7 +121,7 @@ class JobPages:
         try:
             async with asyncio.timeout(STATUS_TIMEOUT_S if cached else None):
                 job = await self._frame.read_shared(request, self._views.jobs.status, name)
-        except (Unavailable, OSError):
+        except Unavailable, OSError:
             if cached is None:
                 raise
             return cached, True
@@ -208,7 +206,7 @@ class JobPages:
         try:
             async with asyncio.timeout(DETAILS_TIMEOUT_S):
                 return await self._views.jobs.can_resume(job)
-        except (ApiError, OSError):
+        except ApiError, OSError:
             return True
 
 

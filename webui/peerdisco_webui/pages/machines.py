@@ -1,7 +1,5 @@
 """The page for adding a machine, and the dialogs that explain an action on a node."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

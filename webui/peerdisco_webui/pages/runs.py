@@ -1,7 +1,5 @@
 """Loads the output and the jobs of a run (a whole program that the cluster runs) for its page."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The web UI's list of schedules, and the page of each schedule with its recent runs."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from peerdisco_webui.http.routes import Route

@@ -1,11 +1,8 @@
 """The settings page, with the cluster's tokens and job retention, and this node's options."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
 from functools import cached_property
-from typing import TypeVar
 
 from aiohttp import web
 
@@ -19,8 +16,6 @@ from peerdisco_webui.ports import Views
 
 WAIT_S = 1.0
 TOKENS_MAX = 100
-
-T = TypeVar("T")
 
 
 class SettingsPages:
@@ -78,12 +73,12 @@ class SettingsPages:
         return self._views.settings.list().settings
 
 
-async def _await_briefly(response: Awaitable[T]) -> T | None:
+async def _await_briefly[T](response: Awaitable[T]) -> T | None:
     """Await a response for up to WAIT_S. Return None if it fails or takes longer."""
     try:
         async with asyncio.timeout(WAIT_S):
             return await response
-    except (ApiError, OSError):
+    except ApiError, OSError:
         return None
 
 

@@ -1,7 +1,5 @@
 """The pages of a stage and of a task, and the report on stages that a job's page shows."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """The storage page, which shows disks, missing replicas, garbage collection, scrubs and quotas."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from functools import partial

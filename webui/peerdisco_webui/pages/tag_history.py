@@ -1,7 +1,5 @@
 """The page that lists all retained versions of a tag."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from aiohttp import web

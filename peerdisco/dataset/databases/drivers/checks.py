@@ -4,8 +4,6 @@ A subclass lists the types that its driver is known to deliver exactly, and doub
 column with a doubtful type is refused, unless `schema=` names it and so accepts what is delivered.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, NamedTuple

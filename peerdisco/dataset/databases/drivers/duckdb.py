@@ -1,7 +1,5 @@
 """What is known about DuckDB's Arrow batches, from its own driver or through ADBC."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager

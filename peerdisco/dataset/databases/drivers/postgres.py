@@ -1,7 +1,5 @@
 """What is known about ADBC's PostgreSQL driver."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Runs a statement whose result arrives as Arrow batches, and checks its types and values."""
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Iterator
 from typing import Any

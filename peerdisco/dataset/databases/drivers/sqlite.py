@@ -1,7 +1,5 @@
 """What is known about ADBC's SQLite driver, which infers each column's type from the first rows."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Finds, creates and inspects the PostgreSQL tables that a write uses."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cache, partial
 from hashlib import blake2b

@@ -1,7 +1,5 @@
 """The correspondence between PostgreSQL types and Arrow types."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import pyarrow as pa

@@ -1,10 +1,8 @@
 """Connects to PostgreSQL, and distinguishes a refused login from a temporary outage."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
-from typing import Any, TypeAlias
+from typing import Any
 
 import psycopg
 from psycopg import pq
@@ -13,7 +11,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from peerdisco.dataset.databases.address import Address, DatabaseUnavailable, resolve_url
 from peerdisco.errors import BadQuery
 
-Connection: TypeAlias = psycopg.Connection[Any]
+type Connection = psycopg.Connection[Any]
 
 CONNECT_TIMEOUT_S = 10
 KEEPALIVE = {"idle": 30, "interval": 10, "count": 6}
@@ -76,7 +74,7 @@ def _build_options(address: Address, *, needs_primary: bool) -> dict[str, Any]:
 def _parse_url(url: str) -> dict[str, Any]:
     try:
         given: dict[str, Any] = conninfo_to_dict(url)
-    except (psycopg.Error, UnicodeError):  # The driver's message might quote the password.
+    except psycopg.Error, UnicodeError:  # The driver's message might quote the password.
         given = {}
     # An unescaped password spills into these fields, which connection errors would show.
     has_spilled = any("@" in str(given.get(name, "")) for name in ("host", "port", "dbname"))

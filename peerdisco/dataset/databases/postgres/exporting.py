@@ -1,7 +1,5 @@
 """Streams the result of one statement out of PostgreSQL, with `COPY ... TO STDOUT`."""
 
-from __future__ import annotations
-
 import selectors
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress

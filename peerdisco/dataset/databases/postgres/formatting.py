@@ -4,8 +4,6 @@ The server would silently round numbers and times to fit a column, so each value
 to the column's type by the lossless rules of `dataflow/columns/conversion.py`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from decimal import Decimal, InvalidOperation

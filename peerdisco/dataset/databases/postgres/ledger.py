@@ -5,8 +5,6 @@ ID is already there. If another attempt is still open, the ledger's primary key 
 wait for its outcome.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from hashlib import blake2b
 

@@ -5,8 +5,6 @@ the date `infinity`, have no equivalent in a dataset, so only the server can par
 patterns match only strings that the server reads exactly, whatever its settings are.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

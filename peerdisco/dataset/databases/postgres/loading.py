@@ -4,8 +4,6 @@ A write has the effect of the plain `INSERT`, `UPDATE` and `DELETE` statements, 
 privileges. If that cannot be achieved, as for a table with rules, the write is refused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 
 import pyarrow as pa

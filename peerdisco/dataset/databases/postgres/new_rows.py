@@ -3,8 +3,6 @@
 They go either directly into the target table, or to a staging area that SQL can read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 

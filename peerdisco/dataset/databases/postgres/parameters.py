@@ -4,8 +4,6 @@ A bare literal would differ from a bound value: `1 / %s` with `Decimal(2)` would
 the server first chooses the type of each parameter, and each literal is cast to that type.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

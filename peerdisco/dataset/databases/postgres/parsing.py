@@ -1,7 +1,5 @@
 """Converts the text that PostgreSQL prints for a column to Arrow values, without loss."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from contextlib import suppress

@@ -4,8 +4,6 @@ The checks read only the catalog. Planning the statements would check the same p
 wait for locks on the table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 
 from peerdisco.dataset.databases.postgres.catalog import DatabaseTable

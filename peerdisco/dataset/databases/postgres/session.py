@@ -1,7 +1,5 @@
 """Opens a PostgreSQL transaction, and decides which of its errors can be retried."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 

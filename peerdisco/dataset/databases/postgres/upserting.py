@@ -10,8 +10,6 @@ new, so that further inserts cannot make it fail again. Rows are locked and inse
 their keys, so that two upserts cannot deadlock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 
 import psycopg

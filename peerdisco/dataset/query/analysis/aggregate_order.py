@@ -1,7 +1,5 @@
 """Adds an ORDER BY to aggregates such as `list`, whose result depends on the row order."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from peerdisco.client.warnings import warn

@@ -1,7 +1,5 @@
 """Collection of the expressions that an operator needs as columns of its input."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from peerdisco.dataset.query.names import Names

@@ -1,7 +1,5 @@
 """Analysis of the FROM clause: tables, subqueries, VALUES, table functions and joins."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Analysis of GROUP BY, and extraction of the aggregate calls from later clauses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cached_property
 

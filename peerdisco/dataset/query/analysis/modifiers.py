@@ -1,7 +1,5 @@
 """DISTINCT, ORDER BY, LIMIT and OFFSET, which DuckDB calls the modifiers of a query."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from peerdisco.dataset.query.analysis.resolver import Resolver

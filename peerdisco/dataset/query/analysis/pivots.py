@@ -1,7 +1,5 @@
 """Analysis of PIVOT and UNPIVOT. `dataset/pivoting.py` describes how a pivot is computed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import product

@@ -1,7 +1,5 @@
 """The entry point of the analysis, the WITH clause, and views."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import cached_property

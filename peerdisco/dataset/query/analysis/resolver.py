@@ -4,8 +4,6 @@ As in DuckDB, a name is looked up among lambda parameters, the columns of the FR
 tables, the aliases of the select list, and finally the enclosing queries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 

@@ -1,7 +1,5 @@
 """Analysis of USING SAMPLE and TABLESAMPLE."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from peerdisco.dataset.arguments import build_samples

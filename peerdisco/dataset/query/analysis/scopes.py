@@ -1,7 +1,5 @@
 """The scopes that determine what a name in a query refers to."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field

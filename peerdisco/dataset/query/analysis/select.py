@@ -1,7 +1,5 @@
 """Analysis of one SELECT, whose clauses become relations in the order in which SQL applies them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from peerdisco.dataset.query.analysis.computed import ComputedColumns

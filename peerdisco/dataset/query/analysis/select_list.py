@@ -1,7 +1,5 @@
 """The select list: expansion of `*`, and the aliases and positions that other clauses refer to."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import partial

@@ -4,8 +4,6 @@ INTERSECT and EXCEPT concatenate their inputs and count each row's copies on eit
 one shuffle, and treats nulls as equal, which a join would not.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from peerdisco.dataset.query.analysis.modifiers import Modifiers

@@ -1,7 +1,5 @@
 """Extraction of the window functions from the clauses of a SELECT."""
 
-from __future__ import annotations
-
 from peerdisco.dataset.query.analysis.computed import ComputedColumns
 from peerdisco.dataset.query.names import Names
 from peerdisco.dataset.query.relations import (

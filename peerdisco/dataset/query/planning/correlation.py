@@ -4,8 +4,6 @@ If only filters refer to outer columns, `lift_conditions` turns them into join c
 other case, `Domain` computes the subquery for all distinct outer values at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import NamedTuple

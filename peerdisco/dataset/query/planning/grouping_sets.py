@@ -5,8 +5,6 @@ computes all sets. If the aggregates can be merged, the rows are grouped by all 
 only those groups are repeated. The empty set is computed apart, since it has a row for no input.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from peerdisco.dataset.plan.nodes import Node

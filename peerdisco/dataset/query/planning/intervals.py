@@ -5,8 +5,6 @@ A column is called *reshaped* if that may have changed how its values are split 
 Every interval of a table is reshaped: its source may have had either form.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 
@@ -26,7 +24,7 @@ from peerdisco.dataset.query.trees import (
 from peerdisco.dataset.sql.expressions import Tree, replace_nodes, walk_tree
 from peerdisco.errors import BadQuery
 
-FindType = Callable[[Tree], str]
+type FindType = Callable[[Tree], str]
 """Returns the SQL type of an expression."""
 
 _SELECTING = frozenset(

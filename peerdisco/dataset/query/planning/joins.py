@@ -1,7 +1,5 @@
 """Planning of one join: equalities become its keys, and other conditions become its `where`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

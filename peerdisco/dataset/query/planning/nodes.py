@@ -1,7 +1,5 @@
 """Creation and inspection of the plan nodes of a query, all of which have a known schema."""
 
-from __future__ import annotations
-
 import pyarrow as pa
 
 from peerdisco.dataset.plan.binding import build_node, check_time_comparisons

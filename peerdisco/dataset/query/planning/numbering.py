@@ -1,7 +1,5 @@
 """Plans the row numbers that record which list each unnested element came from."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pyarrow as pa

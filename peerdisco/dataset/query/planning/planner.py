@@ -1,7 +1,5 @@
 """Conversion of relations to the nodes of a logical plan."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import partial
 

@@ -5,8 +5,6 @@ joins are left adjacent, and conditions that are not keys are applied after them
 conditions that can fail (see `guards.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial

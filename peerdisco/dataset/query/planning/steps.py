@@ -5,8 +5,6 @@ or a UUID becomes a string. The builder remembers such columns and restores thei
 are used, so that a result does not depend on how the query is cut into steps.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace

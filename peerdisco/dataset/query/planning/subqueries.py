@@ -4,8 +4,6 @@ A filter that is just EXISTS, NOT EXISTS or IN becomes a semi or anti join. Any 
 expressed by aggregates of its rows, which are joined to the outer rows as new columns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 
 from pyarrow import types

@@ -1,7 +1,5 @@
 """Planning of UNION ALL, whose inputs are converted to the types that DuckDB would choose."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from peerdisco.dataset.plan.nodes import Node

@@ -3,8 +3,6 @@
 DuckDB unnests all lists of one SELECT side by side, so a position is just a further list.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from peerdisco.dataset.plan.nodes import Node

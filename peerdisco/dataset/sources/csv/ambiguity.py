@@ -3,8 +3,6 @@
 Each `doubt_...` function returns the reason why a column is undecided, or None.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """How tasks parse one CSV column, and which wider types the column may change to."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 

@@ -3,8 +3,6 @@
 A job pack that names this module needs nodes that understand it. See `jobpack.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -3,8 +3,6 @@
 A job pack that names this module needs nodes that know the option. See `jobpack.py`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import pyarrow as pa

@@ -11,8 +11,6 @@ The other modules of this package divide the work as follows:
 *Exact CSV* is the dialect that peerdisco writes, in which quotes mark a value as a string.
 """
 
-from __future__ import annotations
-
 import csv
 import io
 from bisect import bisect
@@ -108,7 +106,7 @@ class Sample:
     is_exact: bool = False
 
 
-ReadSample = Callable[[int, Any, File], Sample | None]
+type ReadSample = Callable[[int, Any, File], Sample | None]
 """A function that samples an open file, given the number of files. It returns None if empty."""
 
 

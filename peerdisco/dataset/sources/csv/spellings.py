@@ -4,8 +4,6 @@ A `Spelling` is one such format, and `types.py` chooses one for each column. Job
 class and to the parse functions by name, so they must not be renamed.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re
@@ -45,7 +43,7 @@ MATCHED_CHARACTERS_MAX = 1000
 PROBES = 20
 """The number of values on which a format is tested before it is tried on all values."""
 
-InvalidIndexes = Sequence[int]
+type InvalidIndexes = Sequence[int]
 """The indexes of the values that could not be parsed."""
 
 

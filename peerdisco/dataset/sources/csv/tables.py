@@ -5,8 +5,6 @@ collects type information from the rest of its input. The stage then runs once m
 fit the values of all tasks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, BinaryIO
 

@@ -4,8 +4,6 @@ Arrow parses the blocks that are unambiguous. All other blocks use the Python pa
 `csv_reader`, which therefore defines the correct result.
 """
 
-from __future__ import annotations
-
 import codecs
 import io
 from collections import deque

@@ -3,8 +3,6 @@
 Within the sample, only arithmetic proves a total. Beyond it, only the last row's label is checked.
 """
 
-from __future__ import annotations
-
 import csv
 import re
 from collections.abc import Iterable, Sequence
@@ -40,7 +38,7 @@ ROUNDING = 0.005
 FLOAT_ERROR = 1e-11
 """The fraction by which an exact total may differ from a sum of floats."""
 
-Fields = Sequence[str]
+type Fields = Sequence[str]
 
 _LABEL = (
     r"((grand|sub)[ -]?)?total[est]?|totaal|sum|summ[ae]|somme|suma|gesamt(summe|ergebnis)?"

@@ -7,8 +7,6 @@ Inference never chooses between two interpretations of the same value, such as `
 column is undecided, which stops the queries that need it. `ambiguity.py` has the rules for that.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ Only the log knows which files and rows are current, and what the columns are ca
 that the user has named is always read.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Lists the files of one version of a Delta table, on the client."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator, Mapping

@@ -3,8 +3,6 @@
 Job packs refer to the classes and the reader by name, so they must not be renamed.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass

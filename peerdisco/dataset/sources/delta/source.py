@@ -1,12 +1,10 @@
 """Recognizes a Delta table among the arguments of `read`, and describes it as a `Source`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from hashlib import sha256
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pyarrow as pa
 
@@ -23,8 +21,6 @@ from peerdisco.dataset.tables.schemas import unify_schemas
 from peerdisco.spec.writing.written_output import shown
 from peerdisco_common.rest.file_names import printable_name
 from peerdisco_common.urls import has_scheme
-
-T = TypeVar("T")
 
 
 def is_delta_table(location: str) -> bool:
@@ -75,7 +71,7 @@ def delta_source(location: str, version: int | None, declared: Columns) -> Sourc
     )
 
 
-def _recorded(action: str, location: str, version: int | None, perform: Callable[[], T]) -> T:
+def _recorded[T](action: str, location: str, version: int | None, perform: Callable[[], T]) -> T:
     if is_external(location):
         return read_recorded(action, (location, version), perform)
     return perform()

@@ -4,8 +4,6 @@ A workbook stores dates, times and codes such as `00123` as plain numbers. Only 
 format tells them apart.
 """
 
-from __future__ import annotations
-
 import enum
 from contextlib import suppress
 from datetime import datetime, timedelta

@@ -4,8 +4,6 @@ A format has up to four sections, which are separated by semicolons. A section m
 condition, as in `[<=99999]00000;00000-0000`.
 """
 
-from __future__ import annotations
-
 import operator
 import re
 from collections.abc import Callable

@@ -4,8 +4,6 @@ openpyxl's loader validates fonts, colours, names and views too, and refuses a w
 in them. It also expects each part at the path that Excel uses.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 import zipfile

@@ -1,7 +1,5 @@
 """Locates the table in a workbook: its sheet, its header and its columns."""
 
-from __future__ import annotations
-
 import csv
 import io
 import re

@@ -9,8 +9,6 @@ In a workbook that `write` has made, a column of text cells stays text, like a q
 - `tables.py` is the reader that tasks run.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Mapping, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """The Excel reader that dataset tasks run. It passes blocks of strings to the CSV reader."""
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence

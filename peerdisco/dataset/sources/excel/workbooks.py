@@ -3,8 +3,6 @@
 Both libraries expose number formats and error values, which faster libraries discard.
 """
 
-from __future__ import annotations
-
 import io
 import re
 import zipfile
@@ -71,7 +69,7 @@ def report_damage(name: str) -> Iterator[None]:
     """
     try:
         yield
-    except (BadRow, ImportError, MemoryError):
+    except BadRow, ImportError, MemoryError:
         raise
     except TooLarge:
         raise _too_large(name) from None

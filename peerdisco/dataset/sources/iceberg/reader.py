@@ -4,8 +4,6 @@ pyiceberg's public reader loads a whole file at once, and cannot divide it among
 refer to `Selection` and the reader by name, so they must not be renamed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial

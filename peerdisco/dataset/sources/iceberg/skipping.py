@@ -3,8 +3,6 @@
 The filter stays in the query, so SQL alone decides about the rows of the other files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from struct import error as struct_error

@@ -1,7 +1,5 @@
 """Lists the data files and the deleted rows of a pyiceberg scan, on the client."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Describes a pyiceberg table or scan as a `Source`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from hashlib import sha256

@@ -6,8 +6,6 @@ any time, until it exits. Both first receive the job's `ext_params`. Their stand
 events of the job: lines begin with `**<MSG> `, or with `**<ERR> ` for an error that fails the job.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -26,7 +24,7 @@ ITEM_BYTES_MAX = 1 << 30
 STDERR_TIMEOUT_S = 5.0
 """Timeout for reading a failed program's error: another process may keep standard error open."""
 
-Record = tuple[bytes, bytes]
+type Record = tuple[bytes, bytes]
 
 
 def package(files: Iterable[str]) -> dict[str, bytes]:

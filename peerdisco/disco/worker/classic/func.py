@@ -1,7 +1,5 @@
 """Built-in functions, readers and streams for a map and a reduce."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from peerdisco.disco.worker.classic.prototypes import (  # noqa: F401 - `*` must not hide Python's own

@@ -1,7 +1,5 @@
 """Finds the modules that functions use without importing them; jobs do this automatically."""
 
-from __future__ import annotations
-
 import sysconfig
 from collections.abc import Callable, Iterable, Iterator
 from importlib.util import find_spec
@@ -13,7 +11,7 @@ from peerdisco.disco.error import DiscoError
 from peerdisco.disco.nodes import MODULES, named_modules, plain_function, unknown_names
 from peerdisco.program.bytecode import global_uses
 
-ModuleSpec = str | tuple[str, str]
+type ModuleSpec = str | tuple[str, str]
 """An entry of `required_modules`: a module's name, or a local module's name and file."""
 
 

@@ -1,11 +1,9 @@
 """Prototypes of a job's functions, for `help`: their arguments and return values."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 
-Records = Iterable[tuple[Any, Any]] | None
+type Records = Iterable[tuple[Any, Any]] | None
 
 
 def map(entry: Any, params: Any) -> Records:  # noqa: A001 - Disco's name

@@ -1,7 +1,5 @@
 """The worker for MapReduce jobs, and the names that Disco injected into their functions."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """`Stage` and the worker of a pipeline."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, ClassVar, NamedTuple
 

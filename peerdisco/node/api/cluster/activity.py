@@ -1,7 +1,5 @@
 """The routes that show what nodes are doing: their tasks, logs, resource usage and events."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from aiohttp import web

@@ -4,8 +4,6 @@ Each deployment runs `peerdisco deploy` as a child process. Only this node knows
 deployments, and it forgets them when it stops.
 """
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 

@@ -4,8 +4,6 @@ One route returns the shell commands to run on the new machine. Those commands d
 installer from the other route.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import logging

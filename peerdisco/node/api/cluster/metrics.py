@@ -5,8 +5,6 @@ schedules are fetched, and only while some of them need attention. Each label ex
 `schedule` has a fixed set of values. `docs/reference/metrics.md` lists the metrics.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence

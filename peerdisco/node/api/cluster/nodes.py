@@ -1,7 +1,5 @@
 """The routes that pause and resume a node, and that change its number of slots."""
 
-from __future__ import annotations
-
 import msgspec
 from aiohttp import web
 

@@ -1,7 +1,5 @@
 """The routes that inspect Raft groups, and recover a group that has lost its majority for good."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """The route that continues a cluster without its permanently lost nodes."""
 
-from __future__ import annotations
-
 from aiohttp import web
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Stores, checks and describes the programs of schedules, for the routes in `schedules.py`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """The routes that set, list and remove the secrets for jobs. No route returns a secret's value."""
 
-from __future__ import annotations
-
 import logging
 
 from aiohttp import web

@@ -3,10 +3,7 @@
 The list contains nothing secret, because the join token is not a setting.
 """
 
-from __future__ import annotations
-
 from dataclasses import asdict, replace
-from typing import TypeVar
 
 from aiohttp import web
 
@@ -19,8 +16,6 @@ from peerdisco_webui.http.routes import Operation
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response
 
-T = TypeVar("T")
-
 
 class SettingsApi:
     """Reports the options and settings with which this node was started."""
@@ -30,7 +25,7 @@ class SettingsApi:
         self._config = config
         self._defaults: dict[str, Number] = {}
 
-    def look_up(self, name: str, default: T) -> T:
+    def look_up[T](self, name: str, default: T) -> T:
         """Return the value of a setting on this node.
 
         `default` is recorded, so that the list of settings can show it.

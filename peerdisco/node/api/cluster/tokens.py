@@ -3,8 +3,6 @@
 A *grant* is the signed part of a token. An `Issuer` adds the addresses at which to present it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

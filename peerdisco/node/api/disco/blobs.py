@@ -5,8 +5,6 @@ whereas Disco returned one for each replica. If that node fails, Disco's clients
 the failed node in the parameter `exclude`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import io

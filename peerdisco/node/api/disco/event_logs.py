@@ -4,8 +4,6 @@ A job keeps only its latest events, so the offsets would shift if the text were 
 request. A node therefore caches the text that it has served, for the most recently requested jobs.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -20,7 +18,7 @@ JOBS_MAX = 100
 BYTES_MAX = 32 << 20
 """The least recently used texts are evicted if all texts together exceed this size."""
 
-LogKey = tuple[str, float, bool]
+type LogKey = tuple[str, float, bool]
 """Identifies a cached text by job name, submission time, and whether credentials are shown.
 
 The submission time is needed because the name of a purged job may be used again.

@@ -3,8 +3,6 @@
 `outputs.py` builds the URLs under which Disco's clients read the outputs of jobs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections.abc import Sequence
@@ -164,7 +162,7 @@ class DiscoJobs:
         except JobUnreachable as error:
             self._unconfirmed.end(digest, request, is_known=False)
             raise Refused(503, str(error)) from None
-        except (JobRefused, jobpack.BadPack):
+        except JobRefused, jobpack.BadPack:
             self._unconfirmed.end(digest, request, is_known=True)
             raise
         self._unconfirmed.end(digest, request, is_known=True)

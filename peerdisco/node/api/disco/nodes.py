@@ -5,8 +5,6 @@ so saving a table can only set their slots, take them out of service, or put the
 is out of service receives no tasks, and its data moves to other nodes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections import defaultdict
@@ -270,7 +268,7 @@ async def _is_hosted(storage: Storage, name: str, node: str) -> bool:
         return True
     try:
         entries = (await storage.tags.get(name)).urls
-    except (NoSuchTag, Denied):
+    except NoSuchTag, Denied:
         return False
     blobs = (blob_id(url) for urls in entries for url in urls if url.startswith(BLOB))
     return any(node in storage.blobs.replica_set(blob) for blob in blobs)

@@ -9,8 +9,6 @@ The final 0 is a timestamp in Disco. For outputs that are kept on their nodes, p
 outputs' digest there. Like a `job://` URL, such a URL then names one version of the outputs.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Sequence

@@ -9,13 +9,10 @@ differ:
 - `gc_start` accepts GET only from programs, because a link on a web page must change nothing.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 from collections.abc import Callable
 from itertools import accumulate
-from typing import TypeVar
 
 import msgspec
 from aiohttp import hdrs, web
@@ -45,8 +42,6 @@ from peerdisco_webui.disco_errors import Refused, existing_tag
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access, is_program, refuse_read_only
 from peerdisco_webui.http.wire import Caller, caller_of, json_response, offload, read_items
-
-T = TypeVar("T")
 
 LIST_PAGE = 10_000
 PREFIX_PARTS = "abcdefgh"
@@ -281,19 +276,19 @@ def _parse_basic_token(request: web.Request) -> str | None:
         return None
     try:
         user, colon, token = base64.b64decode(value.strip(), validate=True).decode().partition(":")
-    except (binascii.Error, UnicodeDecodeError):
+    except binascii.Error, UnicodeDecodeError:
         return None
     return token if colon and user == "token" else None
 
 
-async def _read_json(request: web.Request, kind: type[T]) -> T:
+async def _read_json[T](request: web.Request, kind: type[T]) -> T:
     body = await read_items(request)
     try:
         try:
             return msgspec.json.decode(body, type=kind)
         except msgspec.ValidationError:
             msgspec.json.decode(body, type=msgspec.Raw)  # This raises if the body is not JSON.
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
         raise Refused(403, "Invalid request body.") from None
     raise Refused(403, "Invalid attribute key or value" if kind is str else "Invalid url object")
 

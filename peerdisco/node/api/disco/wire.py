@@ -1,9 +1,6 @@
 """Helpers that all routes of Disco's REST API share, for proxy paths and JSON bodies."""
 
-from __future__ import annotations
-
 from dataclasses import replace
-from typing import TypeVar
 
 import msgspec
 from aiohttp import web
@@ -12,15 +9,13 @@ from peerdisco_webui.disco_errors import Refused
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.wire import read_items
 
-T = TypeVar("T")
-
 
 def add_proxy_prefix(route: Route) -> Route:
     """Return a copy of a route under the path that Disco's clients use with `DISCO_PROXY`."""
     return replace(route, path=f"/proxy/{{proxied}}/{route.method}{route.path}")
 
 
-async def read_value(request: web.Request, kind: type[T]) -> T:
+async def read_value[T](request: web.Request, kind: type[T]) -> T:
     """Decode the JSON body of a request below `/disco/`. Raises Refused."""
     try:
         return msgspec.json.decode(await read_items(request), type=kind)

@@ -3,8 +3,6 @@
 Each task stores the records that it skips in its side results, which this module reads.
 """
 
-from __future__ import annotations
-
 from aiohttp import web
 from msgspec.structs import replace
 

@@ -3,8 +3,6 @@
 These are cached outputs, and outputs that are kept for resuming a job.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from aiohttp import web

@@ -3,8 +3,6 @@
 A maximum rate is an example of such a limit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from peerdisco.node.coordination.state.log_events import JobPhase

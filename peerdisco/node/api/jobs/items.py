@@ -1,7 +1,5 @@
 """The routes for jobs that apply a function to items, such as the jobs of `map`."""
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from peerdisco import jobpack

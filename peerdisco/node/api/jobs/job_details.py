@@ -1,7 +1,5 @@
 """The routes for a job's errors, grouped by traceback, and for its inputs and options."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 

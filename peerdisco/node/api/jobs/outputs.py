@@ -8,8 +8,6 @@ an interrupted download can be resumed.
 Locating a lost output makes its task run again, so that route needs write access.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
 from urllib.parse import quote
@@ -33,11 +31,11 @@ from peerdisco_webui.http.routes import BYTES, Operation
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, slices
 
-ReadSegment = Callable[[str, int], AsyncGenerator[bytes, None]]
+type ReadSegment = Callable[[str, int], AsyncGenerator[bytes]]
 """Reads the segment at a URL from an offset. Yields the size as 8 bytes, and then the data."""
-CheckSegment = Callable[[str, str, int], Awaitable[None]]
+type CheckSegment = Callable[[str, str, int], Awaitable[None]]
 """Verifies the segment at a URL against a digest, from an offset. Raises OSError if that fails."""
-Span = tuple[int, int]
+type Span = tuple[int, int]
 """A byte range as (start, stop), where `stop` is exclusive."""
 
 RECOMPUTING = "the output cannot be read now and is being recomputed; retry later"

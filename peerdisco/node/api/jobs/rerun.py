@@ -1,7 +1,5 @@
 """The route that submits a job again, with the same functions, parameters and inputs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 

@@ -4,8 +4,6 @@ If a run's node fails, the program restarts elsewhere as a new attempt, although
 still be alive. `RunsApi.add_fence` keeps the old attempt from changing anything.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from base64 import b64decode

@@ -1,7 +1,5 @@
 """The routes for a job's tasks, their stack traces, and the timeline of their attempts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from aiohttp import web

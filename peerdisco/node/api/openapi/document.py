@@ -4,8 +4,6 @@ The description is derived from the `@Operation` declarations of the handlers, t
 their msgspec types. It omits the web UI's pages and Disco's API, whose formats Disco defines.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Iterator, Mapping
@@ -24,7 +22,7 @@ from peerdisco_webui.http.routes import Content, Operation, list_operations
 from peerdisco_webui.http.security import WRITE_HEADER, Access
 from peerdisco_webui.http.wire import json_response
 
-Schemas = Mapping[object, Json]
+type Schemas = Mapping[object, Json]
 
 _PATH_PARAMETER = re.compile(r"(\w+)/\{\w+\}")
 _SCHEMES = ("bearer", "basic")

@@ -1,7 +1,5 @@
 """Converts types to JSON Schema with msgspec, and adapts the result for client generators."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any
@@ -10,7 +8,7 @@ import msgspec
 
 from peerdisco_common.docstrings import parse_attributes
 
-Json = dict[str, Any]
+type Json = dict[str, Any]
 
 _PREFIX = "#/components/schemas/"
 _ATTRIBUTES = re.compile(r"\n+Attributes:(\n {4}.*)+")

@@ -1,7 +1,5 @@
 """The parts of the OpenAPI description that concern more than one operation."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from peerdisco.node.api.cluster.activity import ActivityApi

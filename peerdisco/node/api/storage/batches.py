@@ -4,8 +4,6 @@ For a small blob, the HTTP request costs more than the storage does. The blobs o
 ordinary blobs, and pass the same checks as in `blobs.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -4,8 +4,6 @@ A blob never changes, so clients may cache a response indefinitely. If reading a
 download, the connection is aborted, so that a truncated response never looks complete.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import logging
@@ -285,7 +283,7 @@ class BlobsApi:
         if start < stop:
             await stream(start, stop)
 
-    def body(self, request: web.Request) -> aclosing[AsyncGenerator[Piece, None]]:
+    def body(self, request: web.Request) -> aclosing[AsyncGenerator[Piece]]:
         """Return a context manager that streams a request's body, for storing it as a blob."""
         return aclosing(read_blob_pieces(request, self._movers))
 
@@ -499,7 +497,7 @@ def _parse_range(request: web.Request, blob: BlobView, *, lenient: bool) -> tupl
         return None
     try:
         return byte_range(request.headers.get(hdrs.RANGE, ""), blob.size)
-    except (BadRequest, RangeNotSatisfiable):
+    except BadRequest, RangeNotSatisfiable:
         if lenient:
             return None
         raise

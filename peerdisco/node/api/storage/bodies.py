@@ -6,8 +6,6 @@ The mover reads directly from the socket, so aiohttp's HTTP parser never sees th
 module therefore counts the remaining bytes itself, and the connection is closed after the response.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
@@ -23,7 +21,7 @@ from peerdisco_webui.http.wire import IS_LAST, receive_body, send_continue, stre
 
 def read_blob_pieces(
     request: web.Request, movers: Movers, offset: int = 0
-) -> AsyncGenerator[Piece, None]:
+) -> AsyncGenerator[Piece]:
     """Yield a request's body as the pieces of a blob. The caller must close the generator.
 
     `offset` is the position in the blob at which the body begins. This raises the same errors as
@@ -59,7 +57,7 @@ def count_body_bytes(piece: Piece) -> int:
 
 async def _read_with_mover(
     request: web.Request, movers: Movers, offset: int, remaining: int
-) -> AsyncGenerator[Piece, None]:
+) -> AsyncGenerator[Piece]:
     await send_continue(request)
     head = b""
     bytes_to_boundary = -offset % CHUNK_BYTES
@@ -88,7 +86,7 @@ async def _read_with_mover(
 
 async def _receive_by_mover(
     request: web.Request, movers: Movers, head: bytes, size: int, file: FileWriter | None
-) -> AsyncGenerator[Moved | bytes, None]:
+) -> AsyncGenerator[Moved | bytes]:
     """Have a data transfer process write the next `size` bytes of a request body to `file`.
 
     This yields progress reports. `head` contains the first of those bytes, which were already read.

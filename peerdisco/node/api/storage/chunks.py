@@ -1,7 +1,5 @@
 """Splits an uploaded text into chunks of whole lines."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator
 
 CHUNK_BYTES = 32 << 20
@@ -15,7 +13,7 @@ class LineTooLong(ValueError):
 
 async def split_into_chunks(
     source: AsyncIterator[bytes], size: int = CHUNK_BYTES, line_max: int = LINE_BYTES_MAX
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Split a stream of text into chunks of whole lines.
 
     Every chunk except the last has at least `size` bytes.

@@ -4,8 +4,6 @@ It serves browsers and `curl`, and creates the same tag entries as the commands 
 `ddfs chunk` do.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import io
@@ -59,7 +57,7 @@ AHEAD_BYTES = 5 * ROW_BYTES_MAX
 """How much is buffered before a thread cuts the next frame, so that the thread never waits."""
 REPLACE_TRIES = 5
 
-Entries = tuple[tuple[str, ...], ...]
+type Entries = tuple[tuple[str, ...], ...]
 
 
 class Existing(enum.StrEnum):

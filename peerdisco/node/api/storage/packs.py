@@ -6,8 +6,6 @@ Such a token cannot read the tags that list packs, so it does not normally know 
 check stops a caller who has found an ID elsewhere, for example in a report of corruption.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 

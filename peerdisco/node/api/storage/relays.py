@@ -11,8 +11,6 @@ A TLS session cannot move to another process, so the client must start a new ses
 4. The mover relays the request over a plain connection, where it is authorized as usual.
 """
 
-from __future__ import annotations
-
 import math
 import socket
 

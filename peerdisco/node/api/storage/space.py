@@ -1,7 +1,5 @@
 """The routes that show which tags fill the disks, and that set the retention of finished jobs."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from bisect import bisect_right

@@ -1,7 +1,5 @@
 """The routes that read and change tags, including their attributes, tokens and history."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import aclosing, contextmanager

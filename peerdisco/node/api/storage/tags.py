@@ -1,7 +1,5 @@
 """The operations on tags that the REST API, Disco's API and the web UI share."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import re
@@ -92,7 +90,7 @@ class TagsApi:
             try:
                 async with asyncio.timeout(FRESH_TIMEOUT_S):
                     tag = await self._storage.tags.get(name, brief=True, caller=storage_caller)
-            except (Unavailable, TimeoutError):
+            except Unavailable, TimeoutError:
                 stale = True
                 tag = await self._storage.tags.get(
                     name, brief=True, stale_ok=True, caller=storage_caller

@@ -11,8 +11,6 @@ When a connection breaks, the node keeps the bytes that it has received and hash
 A blob is invisible until its last byte has arrived, and an abandoned upload deletes its data.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re
@@ -43,7 +41,7 @@ _NAME = re.compile(r"[A-Za-z0-9_\-]{16,64}")
 
 log = logging.getLogger(__name__)
 
-Put = Callable[[AsyncIterator[Piece]], Awaitable[BlobView]]
+type Put = Callable[[AsyncIterator[Piece]], Awaitable[BlobView]]
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -175,7 +173,7 @@ class Uploads:
                 upload.delivery.fail(Unavailable("the node is stopping"))
             upload.delivery = upload.task = None
 
-    async def _read_pieces(self, name: str, upload: _Upload) -> AsyncGenerator[Piece, None]:
+    async def _read_pieces(self, name: str, upload: _Upload) -> AsyncGenerator[Piece]:
         """Yield the bytes of a resumable upload, across all requests that deliver them."""
         while upload.size < upload.total:
             try:

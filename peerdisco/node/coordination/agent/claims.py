@@ -1,7 +1,5 @@
 """`SlotClaim`: a job's demand for a node's slots, which `slots.py` serves."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from peerdisco.messages import Resources
@@ -9,7 +7,7 @@ from peerdisco.node.coordination.agent.headroom import Devices
 from peerdisco.node.coordination.agent.turns import JobTurn
 from peerdisco.node.coordination.scheduling.placement import ONE_SLOT
 
-Rank = tuple[float, int, int, float, str]
+type Rank = tuple[float, int, int, float, str]
 """A claim's sort key: `Policy.place`, slots in use, position in `Turns`, submission time, name."""
 
 

@@ -21,8 +21,6 @@ A query may turn out to be long. If overdue tasks hold all extra slots, the next
 continue. Nothing is stopped until the coordinator has assigned a task for the slot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from peerdisco.messages import Resources

@@ -5,8 +5,6 @@ free slots that no other job awaits, and counts them as busy until the task ends
 pure.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from peerdisco.spec.messages.task_messages import Assignment

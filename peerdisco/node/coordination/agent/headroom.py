@@ -4,13 +4,11 @@ Fractions of GPUs are counted per device, because two half-free GPUs cannot serv
 a whole one. This module is pure.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from peerdisco.messages import GPU, Capacity, Resources
 
-Devices = tuple[int, ...]
+type Devices = tuple[int, ...]
 """The device numbers of the GPUs that one task uses."""
 
 

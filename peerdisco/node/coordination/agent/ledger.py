@@ -14,8 +14,6 @@ A holder may use more or fewer of the node's slots than its task requires:
   recalled. Memory and GPUs are not lent, because the waiting process still uses them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field

@@ -8,8 +8,6 @@ The node keeps no record of what it has kept. It scans the job directories and r
 record to decide.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

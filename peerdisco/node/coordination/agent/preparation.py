@@ -5,8 +5,6 @@ job's libraries are compared with those installed on the node. The agent sends `
 heartbeat, and the coordinator evaluates it in `scheduling/readiness.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping

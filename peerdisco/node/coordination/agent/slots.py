@@ -26,8 +26,6 @@ have to wait for them all. `Shares` then counts each slot twice, so that other j
 attempts too, and `SlotQueue` alternates between the jobs.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, OrderedDict
 from collections.abc import AsyncIterator, Container, Iterable
@@ -338,7 +336,7 @@ class Shares:
         return (place, slots, claim.turn.position, claim.submitted, claim.name)
 
 
-_Key = tuple[float, SlotClaim]
+type _Key = tuple[float, SlotClaim]
 """A claim's `Policy.place`, and the claim."""
 
 

@@ -6,8 +6,6 @@ A dataset's task may wait for hours under a rate limit, and cannot return its ro
 map's task can. While it waits, other jobs may use its slots. It keeps its memory and GPUs.
 """
 
-from __future__ import annotations
-
 from peerdisco.node.coordination.agent.ledger import Holder, Ledger
 from peerdisco.spec.calls.call_limits import CallGrant, CallRequest
 

@@ -1,7 +1,5 @@
 """What the agent knows about one job: its attempts on this node, and its unsent reports."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from dataclasses import dataclass, field

@@ -11,8 +11,6 @@ job's process displaces its own. Its turn therefore starts after its first task,
 that task took much longer than the later tasks.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from peerdisco.messages import Resources

@@ -14,8 +14,6 @@ Disco programs store additional values for a job under `disco:job:oob:<name>` an
 `oob:` or `results:`. The tag's owner tells the two apart, because an archive is owned by its job.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Sequence
 from contextlib import suppress

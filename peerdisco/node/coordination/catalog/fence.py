@@ -7,8 +7,6 @@ deleted. All coordinators of a job therefore use the same ID for the same write.
 takes effect, and the tag treats every later write as a retry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
@@ -36,7 +34,7 @@ class Fence:
         """Call `change` with an `op_id`, for a write that the job repeats until it succeeds."""
         try:
             await change(op_id=self.op_id(number))
-        except (Denied, Limit):
+        except Denied, Limit:
             # A tag repeats its refusal of an ID even after the cause is gone, so the job could
             # never end. The write without an ID is not fenced, which is the smaller harm.
             await change(op_id=None)

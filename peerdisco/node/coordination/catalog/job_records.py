@@ -11,8 +11,6 @@ form the group nor reopen its log after a restart. To enforce that, such a node 
 record while the job is active.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 

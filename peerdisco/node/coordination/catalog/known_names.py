@@ -5,8 +5,6 @@ anyway, so each node also reports the jobs that it has recently archived or purg
 applies these changes to its cache, and requires a full listing whenever it may have missed one.
 """
 
-from __future__ import annotations
-
 import bisect
 from collections import deque
 from collections.abc import Sequence

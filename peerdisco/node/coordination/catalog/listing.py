@@ -8,8 +8,6 @@ A search may reach jobs that this node has not read yet. If they cannot be read 
 ends there, and they are read in the background for as long as requests keep arriving.
 """
 
-from __future__ import annotations
-
 import asyncio
 import bisect
 import contextlib

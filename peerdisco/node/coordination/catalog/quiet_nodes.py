@@ -5,8 +5,6 @@ which it answers when it has something to report or after `WAIT_S`. Listings do 
 while that call is pending.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -5,8 +5,6 @@ tasks that have changed. It works in short steps, between which its caller can y
 loop. A collection can safely be abandoned between any two steps. This module is pure.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import insort
 from collections.abc import Generator, Iterator, Sequence

@@ -3,18 +3,13 @@
 Pure: it does no I/O and reads no clock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TypeVar
 
 from msgspec.structs import replace
 
 from peerdisco.messages import JobSpec
 from peerdisco.node.coordination.details.messages import Description, DescriptionRequest
 from peerdisco.spec.inputs.stage_inputs import NO_INPUT
-
-T = TypeVar("T")
 
 
 def describe_spec(spec: JobSpec | None, request: DescriptionRequest) -> Description:
@@ -29,7 +24,7 @@ def describe_spec(spec: JobSpec | None, request: DescriptionRequest) -> Descript
         numbers = [number for number in numbers if spec.inputs[number] != NO_INPUT]
     shown = numbers[request.first : request.first + request.limit]
 
-    def select_page(values: Sequence[T]) -> tuple[T, ...]:
+    def select_page[T](values: Sequence[T]) -> tuple[T, ...]:
         return tuple(values[number] for number in shown if number < len(values))
 
     short_spec = replace(

@@ -6,8 +6,6 @@ none, so a cause is reported only if it cost a lot, and clearly more than any ot
 This module is pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from functools import reduce
 from operator import attrgetter

@@ -5,8 +5,6 @@ overlap. If there are too many attempts to show, consecutive attempts of a stage
 span. This module is pure.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_right, insort
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,11 +1,8 @@
 """`LiveDetails`: computes the task details of an active job from its replicated state."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Generator
 from functools import partial
-from typing import TypeVar
 
 from peerdisco.node.coordination.details.collector import TASKS_MAX, StatisticsCollector
 from peerdisco.node.coordination.details.messages import (
@@ -20,8 +17,6 @@ from peerdisco.node.coordination.details.tasks import build_task_page, describe_
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.task_blocks import BLOCK_TASKS
 from peerdisco_common.codec import encode
-
-T = TypeVar("T")
 
 ARCHIVED_BYTES_MAX = 48 << 20
 """The size limit of archived task details. Readers refuse blobs above `RECORD_BYTES_MAX`."""
@@ -87,7 +82,7 @@ async def encode_task_archive(state: JobState, progress: LiveProgress | None = N
     return encode(TaskArchive(statistics, blocks=tuple(blocks_by_stage)))
 
 
-async def _run_steps(steps: Generator[None, None, T], *, should_yield: bool = True) -> T:
+async def _run_steps[T](steps: Generator[None, None, T], *, should_yield: bool = True) -> T:
     """Run a generator to its end, and return its result.
 
     By default, other asyncio tasks can run between the generator's steps.

@@ -4,8 +4,6 @@ A job's status contains only counts of tasks, so the details are requested separ
 is pure.
 """
 
-from __future__ import annotations
-
 import enum
 
 from peerdisco.messages import JobSpec

@@ -5,8 +5,6 @@ only for display, so it is not committed, and a new coordinator starts without i
 pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 
 from msgspec.structs import replace

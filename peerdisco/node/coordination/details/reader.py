@@ -1,7 +1,5 @@
 """`DetailReader`: reads a job's task details from its coordinator, or else from the archive."""
 
-from __future__ import annotations
-
 from peerdisco.node.coordination import calls
 from peerdisco.node.coordination.catalog.archive import RECORD_BYTES_MAX
 from peerdisco.node.coordination.details.description import describe_spec
@@ -82,7 +80,7 @@ class DetailReader:
         request = StackRequest(job, attempt)
         try:
             stack = await calls.call(self._ports.rpc, node, calls.STACK, request, STACK_TIMEOUT_S)
-        except (OSError, BadMessage):
+        except OSError, BadMessage:
             return "The task's node does not respond."
         return stack.text
 

@@ -3,8 +3,6 @@
 This module is pure.
 """
 
-from __future__ import annotations
-
 from operator import attrgetter
 
 from peerdisco.node.coordination.details.messages import JobStatistics

@@ -1,7 +1,5 @@
 """Builds the details of individual tasks from a job's state. This module is pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace

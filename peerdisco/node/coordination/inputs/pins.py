@@ -10,8 +10,6 @@ purge from deleting them. In that case the job's tag uses its own name as the ow
 ownership is released when the job ends.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator, Sequence

@@ -4,8 +4,6 @@ Clients see only committed events. Even a committed end is hidden for a while: a
 ready only when its results can be read (`finalizer.py`).
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from peerdisco.node.coordination.leader.finalizer import Finalizer

@@ -16,8 +16,6 @@ job after it has ended (`finalizer.py`). The coordinator stops when the job is a
 fails, or this node loses the leadership. Its successor continues from the log.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Publishes the output files that a job's tasks have written, by updating the output tag."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 
@@ -25,7 +23,7 @@ PATHS_BYTES_MAX = 64 << 20
 RACES_MAX = 8
 """How many compare-and-swap attempts a write makes on a contended tag before it raises Conflict."""
 
-Entries = Sequence[Sequence[str]]
+type Entries = Sequence[Sequence[str]]
 
 
 async def replace_output_tag(state: JobState, ports: Ports) -> TaskError | None:
@@ -93,7 +91,7 @@ async def _compare_and_swap(
         try:
             removed, added = write.in_tag(names, paths)
             await _check_guard(tags, spec, removed, added)
-        except (Misfit, Refusal):
+        except Misfit, Refusal:
             if await _has_written(tags, tag, spec.name):
                 return  # An earlier coordinator wrote the tag, and another job has replaced it.
             raise
@@ -144,7 +142,7 @@ async def _check_guard(
         return
     try:
         events = (await tags.history(tag_name(spec.output))).events
-    except (NoSuchTag, Denied):
+    except NoSuchTag, Denied:
         events = ()
     check(spec.output_guard, removed, added, find_last_write(events))
 
@@ -156,7 +154,7 @@ def _names_of(entries: Entries) -> list[str]:
 async def _has_written(tags: Tags, name: str, job: str) -> bool:
     try:
         history = await tags.history(name)
-    except (NoSuchTag, Denied):
+    except NoSuchTag, Denied:
         return False
     return any(event.detail == job for event in history.events)
 

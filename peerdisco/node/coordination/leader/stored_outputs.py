@@ -5,14 +5,11 @@ being resumed cannot be read, the new job fails instead, because its user does n
 work to be repeated. `scheduling/reuse.py` matches the loaded entries to tasks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 from peerdisco.messages import JobSpec, Reuse
 from peerdisco.node.coordination.ports import STORAGE_ERRORS, Ports
@@ -27,8 +24,6 @@ from peerdisco_common.codec import BadMessage
 from peerdisco_dht.pacing import in_steps
 
 logger = logging.getLogger(__name__)
-
-T = TypeVar("T")
 
 
 class StoredOutputs:
@@ -87,7 +82,7 @@ class StoredOutputs:
     async def _read(self, tag: str) -> dict[bytes, StoredTask]:
         return await self._retry(partial(self._entries.read, tag))
 
-    async def _retry(self, operation: Callable[[], Awaitable[T]]) -> T:
+    async def _retry[T](self, operation: Callable[[], Awaitable[T]]) -> T:
         """Retry a storage operation for up to `resolve_timeout_s`, then raise its last error."""
         loop = asyncio.get_running_loop()
         backoff = self._config.backoff()

@@ -4,8 +4,6 @@ The log does not list the individual outputs of a large stage. The next stage's 
 from these totals instead, which are committed as `OutputsSummed`. Each node sums its own outputs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -16,8 +16,6 @@ a failover, the new coordinator grants nothing until all its predecessor's permi
 This module is pure.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Container

@@ -6,8 +6,6 @@ Tasks use it to pause calls to one host, and to distinguish an outage from a few
 `worker/calls/suspects.py`).
 """
 
-from __future__ import annotations
-
 from peerdisco.spec.calls.call_limits import CallRequest
 from peerdisco.spec.calls.host_pauses import HostPauses
 

@@ -4,8 +4,6 @@ Each entry takes 28 bytes in one of many byte arrays. That is a fifth of what a 
 need, and it gives the garbage collector no objects to traverse.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from typing import NamedTuple

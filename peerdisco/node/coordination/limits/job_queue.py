@@ -8,8 +8,6 @@ task has submitted waits only for jobs with the same parent: any other might be 
 wait for one. Nothing needs to be released, since each job removes ended ones when it joins.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
@@ -152,7 +150,7 @@ class JobQueue:
         """Return True if the job is active, or if its status cannot be determined now."""
         try:
             status = await self._leaders.call(calls.STATUS, StatusRequest(job))
-        except (JobOver, NoSuchJob, JobLost):
+        except JobOver, NoSuchJob, JobLost:
             return False
         except (JobUnreachable, JobRefused, *STORAGE_ERRORS):
             # The job may only be changing its coordinator, so assume that it is still running.

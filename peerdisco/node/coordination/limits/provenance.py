@@ -4,8 +4,6 @@ The key of an argument such as an array depends on its library's internals, so a
 same argument may look new. Tasks report their library versions, because the client's may differ.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from peerdisco.spec.calls.call_limits import (

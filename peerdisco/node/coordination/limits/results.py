@@ -14,8 +14,6 @@ Before a task calls the function, it *claims* the item's key. If two tasks have 
 If task A is lost instead, its claims are released, and task B receives CALL.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import defaultdict

@@ -5,8 +5,6 @@ name. The replicated log contains only the statistics for display, and an upper 
 calls. That bound is committed before the calls are granted, so `max_calls` survives a failover.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable

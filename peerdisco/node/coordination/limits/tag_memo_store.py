@@ -1,7 +1,5 @@
 """Storage of memoized result files as the blobs of a tag."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import ExitStack
 

@@ -11,8 +11,6 @@ rate that the server last accepted. This caution lasts as long as throttling kee
 that rate, which shows that the server's limit is still there.
 """
 
-from __future__ import annotations
-
 import math
 
 from peerdisco.spec.calls.call_limits import Tally

@@ -7,8 +7,6 @@ that node will return with the files.
 This module is pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig

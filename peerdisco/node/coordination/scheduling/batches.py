@@ -22,8 +22,6 @@ Only the batches are recorded in the log. A new coordinator works out which item
 measures their duration again. This module is pure.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection
 from heapq import heappop, heappush

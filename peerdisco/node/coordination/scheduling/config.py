@@ -1,7 +1,5 @@
 """The limits and intervals of job coordination. Times are in seconds. This module is pure."""
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass, field, fields
 

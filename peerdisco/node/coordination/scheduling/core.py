@@ -48,8 +48,6 @@ wrong, so the core is discarded, and the next coordinator builds a new core from
 This module is pure: it performs no I/O, and receives the current time as an argument.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace

@@ -3,8 +3,6 @@
 This module is pure.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from peerdisco.node.coordination.state.log_events import LogEvent

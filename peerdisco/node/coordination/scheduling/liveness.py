@@ -5,8 +5,6 @@ attempts or holds outputs of the job, so that those tasks can run elsewhere. A f
 a false alarm, so it is lost only if it also sends no heartbeats, or if its disk hangs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from peerdisco.node.coordination.scheduling.absences import Absences

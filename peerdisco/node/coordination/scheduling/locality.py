@@ -1,7 +1,5 @@
 """`Locality`: finds the nodes that hold most of a task's input. This module is pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from peerdisco.messages import Input

@@ -4,8 +4,6 @@ Nodes pull their work. An offer assigns nothing, and only prompts a node to send
 module is pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from zlib import crc32

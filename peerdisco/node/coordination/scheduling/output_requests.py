@@ -4,8 +4,6 @@ They come from readers outside the job, from the nodes that hold bundles, and fr
 sums the outputs of large stages (`leader/summing.py`). This module is pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from peerdisco.node.coordination.scheduling.context import Context

@@ -7,8 +7,6 @@ A stage waits only for a task that is running or can start, so the job always ma
 with one slot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from itertools import islice
 
@@ -19,7 +17,7 @@ from peerdisco.node.coordination.state.overlap import find_next_producer, is_cos
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.spec.resources import tasks_at_once
 
-Limits = dict[int, Sequence[int]]
+type Limits = dict[int, Sequence[int]]
 """For each stage that must wait, the tasks that may start nevertheless."""
 
 

@@ -5,8 +5,6 @@ requests tasks for one *need* (a task's resource requirements) at a time, and th
 needs of the next tasks that it could run. This module is pure.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Mapping, Sequence, Sized
 from dataclasses import dataclass, field
@@ -20,7 +18,7 @@ ONE_SLOT = Resources()
 NEARLY_LARGEST = 0.9
 """A node with this fraction of the largest memory counts as equal, as similar machines vary."""
 
-Capacities = Mapping[str, Capacity]
+type Capacities = Mapping[str, Capacity]
 """The capacity of each node that has announced one."""
 
 

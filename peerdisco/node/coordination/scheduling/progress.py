@@ -1,7 +1,5 @@
 """Moves a job from one stage to the next, and ends it. This module is pure."""
 
-from __future__ import annotations
-
 from peerdisco.node.coordination.scheduling.context import Context
 from peerdisco.node.coordination.state.dependencies import can_gain_inputs, find_next_stage
 from peerdisco.node.coordination.state.log_events import (

@@ -3,8 +3,6 @@
 `readiness.py` passes the nodes' reports to this module, which is pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping
 
 from peerdisco.messages import Library

@@ -16,8 +16,6 @@ Two kinds of retry are *urgent*, and go before the tasks that have never run:
 - Batches of items go first, because their results are read in order.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection
 from dataclasses import dataclass

@@ -7,8 +7,6 @@ reads them again (`leader/stored_outputs.py`).
 This module is pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 
 from peerdisco.messages import Input
@@ -24,7 +22,7 @@ from peerdisco.spec.messages.task_messages import CachePlace, StoredTask
 from peerdisco.spec.reports.counters import Counters
 from peerdisco_common.urls import FILE
 
-ByStage = Sequence[Mapping[bytes, StoredTask]]
+type ByStage = Sequence[Mapping[bytes, StoredTask]]
 """One mapping per stage, in stage order, from a task's key to its stored outputs."""
 
 

@@ -24,8 +24,6 @@ All times come from the leader's own clock and are not replicated, so a new lead
 them. That costs a little locality, but never correctness. This module is pure.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field

@@ -11,8 +11,6 @@ Attempts are checked oldest first, stopping at the first that is too young. If m
 search serves all choices for a while. This module is pure.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import insort
 from collections import deque

@@ -3,8 +3,6 @@
 `bundles.py` explains what a bundle is. This module is pure.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from peerdisco.node.coordination.state.bundles import Bundles

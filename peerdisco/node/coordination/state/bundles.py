@@ -12,8 +12,6 @@ Bundles are derived from the state, and are not replicated. `runner/shuffle/` im
 side.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import insort
 from collections.abc import Collection, Iterator, Sequence
@@ -38,9 +36,9 @@ STEP_TASKS = 8192
 _get_version = attrgetter("finished_version")
 _get_digest = attrgetter("digest")
 
-Producer = tuple[int, int, JobTask]
+type Producer = tuple[int, int, JobTask]
 """A task's position in its stage's output order, its number, and the task itself."""
-BundleKey = tuple[str, bool]
+type BundleKey = tuple[str, bool]
 """The node that holds a bundle's outputs, and whether the outputs come from a later rerun."""
 
 

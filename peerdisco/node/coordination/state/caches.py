@@ -1,7 +1,5 @@
 """`Caches`: values that are derived from a job's state on first use. This module is pure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from peerdisco.node.coordination.state.bundles import Bundles

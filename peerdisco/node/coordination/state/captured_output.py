@@ -4,8 +4,6 @@ The output is sent with each page of finished batches, so that a client receives
 before it receives the call's result. This module is pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from operator import attrgetter
 

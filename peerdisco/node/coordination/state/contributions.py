@@ -8,8 +8,6 @@ stages are revised (`revision.py`), which gives them the scan tasks for the new 
 module is pure.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from peerdisco.node.coordination.state.grouping import InputGroup

@@ -12,8 +12,6 @@ every output that they read exists. There are two exceptions:
 A task stops being ready when one of its producers must run again, because its outputs were lost.
 """
 
-from __future__ import annotations
-
 from peerdisco.node.coordination.state.input_list import InputList
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import READING_ALL, TaskKey

@@ -11,8 +11,6 @@ A stage that a reader outside the job has asked for is never released. Otherwise
 be deleted again each time before they are read. The coordinator uses this module, which is pure.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from collections import Counter

@@ -3,8 +3,6 @@
 This module is pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 
@@ -13,7 +11,7 @@ from peerdisco.spec.messages.bundle_messages import Sums
 from peerdisco.spec.messages.task_messages import WHOLE
 from peerdisco.spec.shuffle.sides import JOIN_LABELS, PIECES, find_partition_labels, find_side
 
-LabelRange = tuple[int, int, tuple[int, int]]
+type LabelRange = tuple[int, int, tuple[int, int]]
 """The first label, the last label and the share of a task."""
 
 COPIES_MAX = 16

@@ -5,8 +5,6 @@ a warning. Each is issued once, and a new coordinator finds the earlier ones in 
 The coordinator uses this module, which is pure.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

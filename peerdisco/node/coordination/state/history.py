@@ -6,8 +6,6 @@ kept in lists of their own, so that routine events cannot push them out either. 
 sequence of numbers, in which a gap marks omitted events.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Sequence

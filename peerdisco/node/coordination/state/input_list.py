@@ -5,8 +5,6 @@ of its inputs. A million inputs therefore cost only their encoded size in the lo
 snapshots.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from typing import overload

@@ -11,8 +11,6 @@ Jobs below wire version 3 have no digests, so their URLs have nothing before the
 refers to all files of the label, in any version. This module is pure.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple

@@ -14,8 +14,6 @@ therefore needs a new wire version, and may only appear in jobs of that version 
 - Version 8 added `StandbyAssigned` and `StandbyAdopted`.
 """
 
-from __future__ import annotations
-
 import enum
 
 from peerdisco.messages import Block, Input, JobSpec

@@ -6,8 +6,6 @@
 This module is pure.
 """
 
-from __future__ import annotations
-
 import enum
 
 from peerdisco.messages import Block, Environment, JobSpec, Library, Resources

@@ -13,8 +13,6 @@ stage is not done until every early task has the hash of a task that was not ear
 start.
 """
 
-from __future__ import annotations
-
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import JobTask, StageState, TaskKey
 

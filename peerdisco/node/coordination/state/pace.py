@@ -1,7 +1,5 @@
 """Estimates when a running stage will finish. This module is pure, and only used for display."""
 
-from __future__ import annotations
-
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.status_messages import Estimate
 from peerdisco.node.coordination.state.tasks import Totals

@@ -14,8 +14,6 @@ The tasks that divide a partition of `sides` read only their own shares (`divide
 module is pure.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 

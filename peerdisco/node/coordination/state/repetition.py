@@ -8,8 +8,6 @@ If the stage's inputs change after that, the findings may be wrong or incomplete
 *starts over* with a new first round. See `peerdisco/spec/inputs/findings.py`. This module is pure.
 """
 
-from __future__ import annotations
-
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import StageState
 from peerdisco.spec.inputs.findings import Findings, merge_findings

@@ -4,8 +4,6 @@ Other jobs can use a job's intermediate outputs in three ways. They can read tem
 the complete stages of a failed job, or resume a job that failed or was killed. This module is pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from peerdisco.messages import LOGGED_BYTES_MAX

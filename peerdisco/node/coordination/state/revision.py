@@ -13,8 +13,6 @@ a *void* task. Scan tasks are added and voided in the same way when a decision h
 module is pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field
 

@@ -5,8 +5,6 @@ Pure: it does no I/O and reads no clock.
 Side results are the values that tasks store with `put` and read with `get`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """`JobSnapshot`: the stored form of a job's state, and its encoding. This module is pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

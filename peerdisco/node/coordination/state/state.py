@@ -17,8 +17,6 @@ functions that take the state as their first argument:
 Features that only some jobs use are in `parts/`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from copy import copy
 from typing import Self

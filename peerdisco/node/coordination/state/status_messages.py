@@ -1,7 +1,5 @@
 """The messages that report the progress and the outcome of jobs. This module is pure."""
 
-from __future__ import annotations
-
 import enum
 
 from peerdisco.messages import JobSpec, Resources, RunInfo

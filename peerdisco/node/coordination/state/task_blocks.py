@@ -5,8 +5,6 @@ last task finishes, and a snapshot only encodes the blocks that are unfinished o
 since.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from peerdisco.node.coordination.state.tasks import JobTask, make_input_task

@@ -5,8 +5,6 @@ while some producers are still `missing`, and asks for their outputs later. The 
 stage are not listed individually (`bundled_inputs.py`).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Sequence
 

@@ -4,8 +4,6 @@ Tasks and attempts are immutable. A transition replaces them instead of modifyin
 copies of a state can share them. These records are also stored in snapshots.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
@@ -36,7 +34,7 @@ from peerdisco.spec.reports.statements import Operators
 from peerdisco.spec.reports.timing import Timing
 from peerdisco_common.urls import SEGMENT
 
-TaskKey = tuple[int, int]
+type TaskKey = tuple[int, int]
 """A task's stage and its number within the stage."""
 
 LOSSES_MAX = 32

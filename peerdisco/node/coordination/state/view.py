@@ -1,7 +1,5 @@
 """Builds the status messages that clients see from a job's state. This module is pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import islice
 

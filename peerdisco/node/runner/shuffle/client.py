@@ -6,13 +6,10 @@ each output's checksum. After an error, `diagnose` asks the serving node to veri
 to list all those that must be recomputed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing
 from functools import partial
-from typing import TypeVar
 
 from peerdisco.machine import FileWriter
 from peerdisco.node.peers import Peers
@@ -36,8 +33,6 @@ from peerdisco.node.runner.shuffle.server import ShuffleServer, ranges_in
 from peerdisco.spec.messages.bundle_messages import Member
 from peerdisco.worker.messages import Extent, Stream
 from peerdisco_common.codec import BadMessage, decode, encode
-
-T = TypeVar("T")
 
 UNKNOWN = "its node cannot get the list of these outputs from the job's coordinator"
 
@@ -128,7 +123,7 @@ class ShuffleClient:
         offset: int,
         size: int,
         turns: asyncio.Semaphore | None = None,
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Yield a byte range of the concatenated shuffle outputs in `selection`, from `node`.
 
         The bytes are not verified. Raises OSError.
@@ -193,7 +188,7 @@ class ShuffleClient:
         offset: int,
         size: int,
         file: FileWriter,
-    ) -> AsyncGenerator[int, None]:
+    ) -> AsyncGenerator[int]:
         ranges = ranges_in(extents, offset, offset + size)
         if not ranges:
             return
@@ -208,7 +203,7 @@ class ShuffleClient:
 
     async def _exchange(
         self, node: str, method: str, request: object, turns: asyncio.Semaphore | None = None
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Send a request to `node`, and yield the response's header message and then its data.
 
         Raises OSError.
@@ -230,7 +225,7 @@ def decode_summed(data: bytes) -> Summed:
     return _decode_response(data, Summed)
 
 
-async def _read_head(pieces: AsyncGenerator[bytes, None]) -> Head:
+async def _read_head(pieces: AsyncGenerator[bytes]) -> Head:
     try:
         return _require_available(_decode_response(await anext(pieces), Head))
     except OSError:
@@ -246,7 +241,7 @@ def _require_available(head: Head) -> Head:
     return head
 
 
-def _decode_response(data: bytes, kind: type[T]) -> T:
+def _decode_response[T](data: bytes, kind: type[T]) -> T:
     try:
         return decode(data, kind)
     except BadMessage as error:

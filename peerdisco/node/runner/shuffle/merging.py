@@ -6,8 +6,6 @@ data transfer process) writes large merged files. `peerdisco/spec/shuffle/merges
 format.
 """
 
-from __future__ import annotations
-
 import asyncio
 import zlib
 from collections.abc import Sequence

@@ -7,8 +7,6 @@ that a long merge causes no timeout. It then sends `DONE`, the length of a messa
 the message. If the message is a `Head`, the requested bytes follow.
 """
 
-from __future__ import annotations
-
 from peerdisco.spec.messages.bundle_messages import Member, Sums
 from peerdisco.spec.shuffle.sides import Share
 from peerdisco.worker.messages import Extent

@@ -5,8 +5,6 @@ id. On the first request, this node asks the job's coordinator which tasks the b
 merges their outputs if they are tiny (`merging.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging
@@ -62,7 +60,7 @@ BUNDLES_MAX = 1000
 RANGES_PER_READ_MAX = 32
 """How many file ranges one disk call reads. The reader sees progress after each call."""
 
-FindBundle = Callable[[str, int, str], Awaitable[BundleContents | None]]
+type FindBundle = Callable[[str, int, str], Awaitable[BundleContents | None]]
 """Takes a job, the reading stage and a bundle id, and asks the job's coordinator for the bundle.
 Returns None if the bundle is unknown."""
 
@@ -188,7 +186,7 @@ class ShuffleServer:
             pass
         return selected
 
-    async def _serve_read(self, _peer: str, body: bytes) -> AsyncGenerator[bytes, None]:
+    async def _serve_read(self, _peer: str, body: bytes) -> AsyncGenerator[bytes]:
         request = decode(body, ReadRequest)
         selected = Selected()
         async with aclosing(self._send_keepalives(self._select(request, selected))) as keepalives:
@@ -216,11 +214,11 @@ class ShuffleServer:
             raise OSError(errno.EIO, "a task's output was truncated while it was being read")
         return data
 
-    async def _serve_sum(self, _peer: str, body: bytes) -> AsyncGenerator[bytes, None]:
+    async def _serve_sum(self, _peer: str, body: bytes) -> AsyncGenerator[bytes]:
         totals: dict[bytes, list[int]] = {}
         lost: list[int] = []
 
-        async def add_all() -> AsyncGenerator[None, None]:
+        async def add_all() -> AsyncGenerator[None]:
             for member in decode(body, SumRequest).members:
                 index = await self._read_index(member, lost)
                 for key, _, size, records, _, _ in ENTRY.iter_unpack(index):
@@ -241,9 +239,7 @@ class ShuffleServer:
     async def _serve_index(self, _peer: str, body: bytes) -> bytes:
         return await self._read_index(decode(body, Member), [])
 
-    async def _send_keepalives(
-        self, steps: AsyncGenerator[None, None]
-    ) -> AsyncGenerator[bytes, None]:
+    async def _send_keepalives(self, steps: AsyncGenerator[None]) -> AsyncGenerator[bytes]:
         """Consume the iterator `steps`, and yield a keepalive message at intervals meanwhile.
 
         The messages keep the requesting node from timing out.
@@ -256,7 +252,7 @@ class ShuffleServer:
                     yield WORKING
                     since = loop.time()
 
-    async def _select(self, request: ReadRequest, selected: Selected) -> AsyncGenerator[None, None]:
+    async def _select(self, request: ReadRequest, selected: Selected) -> AsyncGenerator[None]:
         """Find the requested shuffle outputs on disk, and add their locations to `selected`.
 
         This yields after each step, so that the caller can send keepalives.
@@ -299,7 +295,7 @@ class ShuffleServer:
 
     async def _add(
         self, member: Member, part: IndexPart, request: ReadRequest, selected: Selected
-    ) -> AsyncGenerator[None, None]:
+    ) -> AsyncGenerator[None]:
         count = count_of(part.entries)
         if not count:
             return

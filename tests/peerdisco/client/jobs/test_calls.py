@@ -1,7 +1,5 @@
 """A job that earlier releases would run differently needs the nodes of this one."""
 
-from __future__ import annotations
-
 import pytest
 
 pytestmark = pytest.mark.ci

@@ -1,7 +1,5 @@
 """Jobs as futures: their end, their exceptions, and results that are ready before it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

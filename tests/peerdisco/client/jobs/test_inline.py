@@ -1,7 +1,5 @@
 """Jobs that run in the program's own process, for a debugger. No cluster is there."""
 
-from __future__ import annotations
-
 import gzip
 import inspect
 import io

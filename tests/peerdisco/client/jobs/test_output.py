@@ -1,7 +1,5 @@
 """Tasks write a job's output to a folder; other libraries and other jobs read it."""
 
-from __future__ import annotations
-
 import csv
 import datetime as dt
 import io

@@ -1,7 +1,5 @@
 """Which changes to a program make its stages run again, and which do not."""
 
-from __future__ import annotations
-
 import importlib.util
 import linecache
 import os

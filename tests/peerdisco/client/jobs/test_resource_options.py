@@ -1,7 +1,5 @@
 """`cpus`, `memory`, `gpus` and `labels` of jobs and stages: what each stage ends up asking for."""
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import math

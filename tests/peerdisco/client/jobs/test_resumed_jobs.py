@@ -1,7 +1,5 @@
 """`resume=`: the results are those of plain Python, and finished tasks do not run again."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import pickle

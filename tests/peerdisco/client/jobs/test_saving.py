@@ -1,7 +1,5 @@
 """What is saved reads back as it was, or is refused."""
 
-from __future__ import annotations
-
 import ast
 import csv
 import json

@@ -1,7 +1,5 @@
 """Settings of a job beside its functions: refused by name when they are wrong."""
 
-from __future__ import annotations
-
 import math
 from functools import partial
 

@@ -1,7 +1,5 @@
 """`sort="total"`, judged by Python's `sorted` and by Arrow's sort."""
 
-from __future__ import annotations
-
 import math
 import random
 import re

@@ -1,7 +1,5 @@
 """Chunked texts keep every line, row and word unchanged."""
 
-from __future__ import annotations
-
 import csv
 import gzip
 import io

@@ -1,7 +1,5 @@
 """Inputs other than plain files are stored completely or not at all."""
 
-from __future__ import annotations
-
 import io
 import os
 import socket

@@ -1,7 +1,5 @@
 """Several files are uploaded at the same time."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

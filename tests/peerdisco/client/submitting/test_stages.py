@@ -1,7 +1,5 @@
 """What a pipeline may consist of; nothing else is submitted."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

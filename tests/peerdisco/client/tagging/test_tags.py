@@ -1,7 +1,5 @@
 """Names and tokens of tags, nested tags, and the same methods for asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import inspect

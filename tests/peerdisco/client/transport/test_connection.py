@@ -1,7 +1,5 @@
 """The client's HTTP: requests in one packet, and the heads of responses."""
 
-from __future__ import annotations
-
 import http.client
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Failover: the client uses any node, and the next one if that dies."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import urllib.error

@@ -1,7 +1,5 @@
 """A client string pins its cluster: nothing is sent to a node that cannot prove its membership."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

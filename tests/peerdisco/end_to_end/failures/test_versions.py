@@ -1,7 +1,5 @@
 """Outputs that are lost or damaged, and functions that write something else each time."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Jobs over items on real nodes: what travels, what comes back, and what fails alone."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import itertools

@@ -1,7 +1,5 @@
 """`per_process` on real nodes and inline: how often objects are built, and when processes end."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

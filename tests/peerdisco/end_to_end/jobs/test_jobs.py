@@ -1,7 +1,5 @@
 """The features of `Job`, on three real nodes."""
 
-from __future__ import annotations
-
 import http.server
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Real daemons whose movers carry the replicas, inputs, shuffle and cache of a job."""
 
-from __future__ import annotations
-
 import io
 import random
 import sys

@@ -1,7 +1,5 @@
 """Pipelines, temporary results and what else Disco's workers offered, on three real nodes."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

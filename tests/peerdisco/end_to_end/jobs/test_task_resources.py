@@ -3,8 +3,6 @@
 The GPUs are only declared.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Keys and values of all types are returned unchanged by real nodes."""
 
-from __future__ import annotations
-
 import datetime as dt
 import decimal
 import enum

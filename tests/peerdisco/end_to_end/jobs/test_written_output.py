@@ -1,7 +1,5 @@
 """Tasks of real nodes write a job's output, to tags and to a folder that they share."""
 
-from __future__ import annotations
-
 import io
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """Full and damaged disks are reported, and acknowledged data survives."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

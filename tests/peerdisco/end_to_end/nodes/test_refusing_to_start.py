@@ -1,7 +1,5 @@
 """A node that cannot start says why, exits with the right code, and changes nothing."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

@@ -1,7 +1,5 @@
 """A failed job is resumed on real daemons."""
 
-from __future__ import annotations
-
 import pytest
 
 from peerdisco import Job, JobError

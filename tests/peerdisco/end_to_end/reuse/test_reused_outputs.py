@@ -1,7 +1,5 @@
 """Real workers and nodes reuse the parts of an `output`, and what programs have written."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

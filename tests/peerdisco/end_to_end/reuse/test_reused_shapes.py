@@ -1,7 +1,5 @@
 """Jobs of many shapes give what a fresh run gives, when they are resumed and when cached."""
 
-from __future__ import annotations
-
 import pytest
 
 from peerdisco import Columns, Command, Job, JobError, Stage

@@ -1,7 +1,5 @@
 """A real browser on another machine. Hosts are network namespaces on one switch."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

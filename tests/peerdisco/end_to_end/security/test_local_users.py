@@ -1,7 +1,5 @@
 """Other users of a node's machine need a token; its own user does not."""
 
-from __future__ import annotations
-
 import base64
 import http.client
 import os

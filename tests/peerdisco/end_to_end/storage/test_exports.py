@@ -1,7 +1,5 @@
 """Previews and downloads of results and files, judged by csv, json and pyarrow."""
 
-from __future__ import annotations
-
 import datetime as dt
 import gzip
 import http.client

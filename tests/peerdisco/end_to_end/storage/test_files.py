@@ -1,7 +1,5 @@
 """DDFS on three real nodes: texts keep their lines, and files their bytes."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import random

@@ -1,7 +1,5 @@
 """Tags on three real daemons: tokens, history, chunks of every format."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import urllib.request

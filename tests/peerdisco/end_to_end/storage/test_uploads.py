@@ -1,7 +1,5 @@
 """The files of interrupted uploads on a real node."""
 
-from __future__ import annotations
-
 import socket
 from functools import partial
 

@@ -3,8 +3,6 @@
 `test_security.py` covers hosts and access, `test_disco.py` Disco's REST interface.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

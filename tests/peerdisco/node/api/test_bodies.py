@@ -1,7 +1,5 @@
 """Large uploads and downloads, of which a real mover carries as much as it can."""
 
-from __future__ import annotations
-
 import http.client
 import io
 import json

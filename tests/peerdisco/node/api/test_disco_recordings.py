@@ -7,8 +7,6 @@ review the difference.
 What differs from run to run has a name: jobs, blobs and tags are numbered. PACK N is a job pack.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from http.client import HTTPConnection

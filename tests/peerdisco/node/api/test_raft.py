@@ -1,7 +1,5 @@
 """Raft groups for operators: real groups in one process, shown and recovered through any node."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import Awaitable, Callable

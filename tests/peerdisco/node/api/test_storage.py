@@ -1,7 +1,5 @@
 """REST of the storage: layout, quotas, usage and scrubs."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock

@@ -1,7 +1,5 @@
 """The REST API of tags beyond reading and writing: tokens, history, conditions, idempotency."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

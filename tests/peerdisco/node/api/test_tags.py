@@ -1,7 +1,5 @@
 """REST of tags and blobs under concurrent writers and missing replicas."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from types import SimpleNamespace

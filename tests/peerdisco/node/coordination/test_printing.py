@@ -1,7 +1,5 @@
 """Lines that tasks print: they are told while the tasks run, once each, and survive."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

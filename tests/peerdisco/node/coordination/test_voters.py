@@ -1,7 +1,5 @@
 """Which voters a group should have."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import replace

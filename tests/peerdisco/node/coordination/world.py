@@ -6,8 +6,6 @@ steer them: the attempts (`attempts.py`), and what gossip says about the members
 Each node has its own event loop, and the test has another. `Node.do` runs a coroutine on a node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import math

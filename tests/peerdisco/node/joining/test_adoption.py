@@ -1,7 +1,5 @@
 """An empty data directory can move to another cluster; one with data cannot."""
 
-from __future__ import annotations
-
 import pytest
 
 from peerdisco.errors import ConfigurationError, JoinRefused

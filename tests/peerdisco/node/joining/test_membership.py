@@ -1,7 +1,5 @@
 """What a node knows of the members of its cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """Changes of a node's address and copies of its identity, in simulated clusters."""
 
-from __future__ import annotations
-
 import aiohttp
 import pytest
 

@@ -1,7 +1,5 @@
 """Entries in the tags of a real storage, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -1,7 +1,5 @@
 """Two nodes' `Peers` with real mutual TLS on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """Fetches that share one lasting connection, and the failures of that connection."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

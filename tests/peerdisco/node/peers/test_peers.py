@@ -1,7 +1,5 @@
 """Peer HTTP between two real nodes' worth of mutual TLS on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

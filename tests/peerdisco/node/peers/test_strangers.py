@@ -1,7 +1,5 @@
 """Whoever connects to the peer port and says nothing is in nobody's way."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """Attempts from assignment to outcome, on simulated nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import random

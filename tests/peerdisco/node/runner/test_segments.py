@@ -1,7 +1,5 @@
 """Segments between nodes: only segments are served, and broken streams go on where they broke."""
 
-from __future__ import annotations
-
 import errno
 from contextlib import nullcontext
 

@@ -1,7 +1,5 @@
 """What a node finds on its machine or is told, and that it fits into gossip."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 

@@ -5,8 +5,6 @@ stages are complete. Its inputs therefore never change, and every attempt publis
 See `peerdisco/spec/writing/written_output.py`. This module is pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """`FailedInputs`: counts skipped inputs, and enforces `max_failed_inputs`. This module is pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

@@ -8,8 +8,6 @@ first items of its batch, or for none. The remaining items become new batches
 item has exactly one result. This module is pure.
 """
 
-from __future__ import annotations
-
 import zlib
 from bisect import bisect_right
 from collections.abc import Sequence

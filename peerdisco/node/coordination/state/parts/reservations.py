@@ -4,8 +4,6 @@ A reservation affects placement like the `memory=` option does, but it is not en
 `runner/memory.py` implements the node's side. This module is pure.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ Such a job runs its stages twice. The first run only samples keys to choose the 
 partition. See `peerdisco/spec/shuffle/sampling.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ Such a job becomes *ready* without ending. It keeps running so that it can recom
 are lost, and clients continue to see it as ready while it does so.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

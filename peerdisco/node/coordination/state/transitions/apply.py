@@ -8,8 +8,6 @@ The other modules in this package each handle one group of events. `log_events.p
 events, and the package `scheduling/` decides which events happen.
 """
 
-from __future__ import annotations
-
 from typing import assert_never
 
 from peerdisco.node.coordination.state.log_events import (

@@ -1,7 +1,5 @@
 """Records a job's inputs, its items and its key ranges. This module is pure."""
 
-from __future__ import annotations
-
 from peerdisco.node.coordination.state.input_list import InputList
 from peerdisco.node.coordination.state.log_events import (
     InputsListed,

@@ -1,7 +1,5 @@
 """Applies job-wide events: submission, elections, restart and end. This module is pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from itertools import takewhile
 

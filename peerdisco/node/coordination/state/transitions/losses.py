@@ -3,8 +3,6 @@
 Recomputation is lazy: a task whose outputs are lost stays done until something needs them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from peerdisco.node.coordination.state.log_events import (

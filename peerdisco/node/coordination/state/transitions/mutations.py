@@ -3,8 +3,6 @@
 Each function also updates the state's indexes and caches. This module is pure.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from peerdisco.node.coordination.state.state import JobState

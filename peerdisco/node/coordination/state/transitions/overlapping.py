@@ -3,8 +3,6 @@
 `state/overlap.py` explains the rules. This module is pure.
 """
 
-from __future__ import annotations
-
 from peerdisco.node.coordination.state.grouping import InputGroup, gather_outputs
 from peerdisco.node.coordination.state.overlap import find_next_producer, list_unconfirmed
 from peerdisco.node.coordination.state.state import JobState

@@ -3,8 +3,6 @@
 `revision.py` explains revisions and computes them. This module applies them, and is pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

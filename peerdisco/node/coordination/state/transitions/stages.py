@@ -1,7 +1,5 @@
 """Opens stages, adds tasks to them, and completes or repeats them. This module is pure."""
 
-from __future__ import annotations
-
 from peerdisco.node.coordination.state.contributions import list_scan_groups
 from peerdisco.node.coordination.state.dependencies import can_grow_first_stage, find_next_stage
 from peerdisco.node.coordination.state.grouping import (

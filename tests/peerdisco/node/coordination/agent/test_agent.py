@@ -1,7 +1,5 @@
 """One node's agent against coordinators that are played by the test."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Tags become blobs, and inputs have places."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """Nodes with given resources, for the tests of task placement."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """How a coordinator cuts items into batches, on a modelled cluster in virtual time."""
 
-from __future__ import annotations
-
 import random
 from heapq import heappop, heappush
 from itertools import count

@@ -1,7 +1,5 @@
 """What a coordinator decides in one turn."""
 
-from __future__ import annotations
-
 import dataclasses
 import math
 from types import MappingProxyType

@@ -1,7 +1,5 @@
 """Concurrent stages: their tasks begin early, and wait only where nothing else wants the slot."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Overlapping stages on a model of nodes: they finish in order, within the disk and the memory."""
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 from itertools import count

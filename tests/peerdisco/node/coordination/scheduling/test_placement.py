@@ -1,7 +1,5 @@
 """Jobs that ask for resources, on clusters whose nodes differ."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """Which stored outputs a coordinator gives to attempts, and what it tells of them."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

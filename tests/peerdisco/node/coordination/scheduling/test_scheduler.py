@@ -1,7 +1,5 @@
 """Who gets what: locality, patience, other nodes, backups."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

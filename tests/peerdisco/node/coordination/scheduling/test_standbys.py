@@ -1,7 +1,5 @@
 """Idle slots repeat the work of a suspected node, and the copies count only if the node dies."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

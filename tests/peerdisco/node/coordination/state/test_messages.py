@@ -1,7 +1,5 @@
 """What crosses wires and lies in logs: golden bytes, round trips, and junk."""
 
-from __future__ import annotations
-
 import cbor2
 import pytest
 from hypothesis import given

@@ -1,7 +1,5 @@
 """Tasks that write something else each time: all results come from one attempt of each task."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from itertools import product

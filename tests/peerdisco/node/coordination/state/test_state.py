@@ -1,7 +1,5 @@
 """The replicated state: whatever order, repetition and loss do, the outputs are the right ones."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import fields, is_dataclass
 from operator import attrgetter
