@@ -35,7 +35,7 @@ from peerdisco.dataset.plan.sql_steps import (
 )
 from peerdisco.dataset.results import Rows
 from peerdisco.dataset.sql.expressions import (
-    Sql,
+    SqlSource,
 )
 from peerdisco.dataset.terms import Terms
 from peerdisco.dataset.writes.file_loads import is_load
@@ -64,7 +64,7 @@ class DatasetActions:
         partition_by: str | Sequence[str] | None = None,
         mode: Literal["replace", "replace_partitions", "append", "upsert"] = DEFAULT_MODE,
         key: str | Sequence[str] | None = None,
-        replace_where: str | Sql | None = None,
+        replace_where: SqlSource | None = None,
         evolve_schema: bool = False,
         allow_shrink: bool = False,
         row_group_rows: int | None = None,

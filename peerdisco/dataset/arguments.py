@@ -21,7 +21,7 @@ from peerdisco.dataset.plan.dividing import Parallel
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.python_steps import DRAW_BITS, Draw, Function
-from peerdisco.dataset.sql.expressions import Expression, Sql, column, expression
+from peerdisco.dataset.sql.expressions import Expression, Sql, SqlSource, column, expression
 from peerdisco.dataset.tables.batches import FORMATS
 from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.errors import BadQuery
@@ -30,7 +30,7 @@ from peerdisco.spec.table_changes import UPSERT
 type Format = Literal["arrow", "pandas", "polars", "numpy", "rows"]
 type Names = str | Sequence[str]
 """A column name, or a list of column names."""
-Result = str | Sql | float | bool | None
+Result = SqlSource | float | bool | None
 """The definition of a new column: a SQL expression, or a constant other than a string."""
 
 JOINS = ("inner", "left", "right", "full", "semi", "anti", "cross")

@@ -96,6 +96,7 @@ from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.sql.expressions import (
     Expression,
     Sql,
+    SqlSource,
     column,
     expression,
     split_aggregates,
@@ -165,7 +166,7 @@ class Dataset(DatasetActions):
         self._peer = peer
         self._table = node if node.is_typed else add_schema_step(node, schema)
 
-    def filter(self, condition: str | Sql | Callable[[Any], object], **resources: Any) -> Dataset:
+    def filter(self, condition: SqlSource | Callable[[Any], object], **resources: Any) -> Dataset:
         """Keep the rows that satisfy a condition.
 
         Args:
@@ -593,7 +594,7 @@ class Dataset(DatasetActions):
         return self.group_by().agg(**columns)
 
     @with_argument_hints
-    def distinct(self, *keys: Names, keep: str | Sql | None = None) -> Dataset:
+    def distinct(self, *keys: Names, keep: SqlSource | None = None) -> Dataset:
         """Remove duplicate rows, keeping one row for each distinct key.
 
         If several rows qualify, the first row of the input is kept. If the rows have no order,
@@ -638,7 +639,7 @@ class Dataset(DatasetActions):
         *,
         broadcast: bool | None = None,
         suffix: str = "",
-        where: str | Sql | None = None,
+        where: SqlSource | None = None,
         asof: str | Mapping[str, str] | None = None,
         left_on: Names | None = None,
         right_on: Names | None = None,
@@ -704,7 +705,7 @@ class Dataset(DatasetActions):
         return Dataset(add_step(Union(), *branches), peer)
 
     @with_argument_hints
-    def sort(self, *order: Names | Sql, descending: bool | Sequence[bool] = False) -> Dataset:
+    def sort(self, *order: Names | SqlSource, descending: bool | Sequence[bool] = False) -> Dataset:
         """Sort the rows.
 
         By default, the order is ascending and nulls come last.

@@ -20,12 +20,19 @@ from peerdisco.dataset.arguments import Names, check_column_names, flatten_argum
 from peerdisco.dataset.plan.nodes import walk
 from peerdisco.dataset.query.aggregates import ZERO_WITHOUT_ROWS
 from peerdisco.dataset.sql.engine import literal, quoted
-from peerdisco.dataset.sql.expressions import Sql, as_sql, column, expression, extract_aggregates
+from peerdisco.dataset.sql.expressions import (
+    Sql,
+    SqlSource,
+    as_sql,
+    column,
+    expression,
+    extract_aggregates,
+)
 from peerdisco.dataset.tables.schemas import HIDDEN, lowercase_names
 from peerdisco.dataset.terms import Terms
 from peerdisco.errors import BadQuery
 
-type Aggregates = str | Sql | Mapping[str, str | Sql]
+type Aggregates = SqlSource | Mapping[str, SqlSource]
 type Categories = Iterable[Any] | Mapping[str, Any]
 
 COLUMNS_MAX = 2000

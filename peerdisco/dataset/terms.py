@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
+from string.templatelib import Template
 from typing import Any
 
 from peerdisco.dataset.plan.nodes import Node
@@ -16,7 +17,14 @@ from peerdisco.dataset.plan.reshaping import Rename
 from peerdisco.dataset.plan.sql_steps import Aggregate, Project
 from peerdisco.dataset.sql.bare_names import check_names_are_quoted
 from peerdisco.dataset.sql.engine import quoted
-from peerdisco.dataset.sql.expressions import Expression, Sql, order_terms, parse_tree
+from peerdisco.dataset.sql.expressions import (
+    Expression,
+    Sql,
+    SqlSource,
+    order_terms,
+    parse_tree,
+    sql,
+)
 from peerdisco.errors import BadQuery
 
 _SORT_TERM = re.compile(
@@ -50,13 +58,15 @@ class Terms:
         return resolved
 
     def check(self, term: Any) -> Any:
-        """Return a term unchanged, unless it contains the unquoted name of a column."""
+        """Return a term, or a template's `Sql`, unless it contains a column's unquoted name."""
+        term = sql(term) if isinstance(term, Template) else term
         text = _text_of(term)
         self._check_text(text, text)
         return term
 
-    def parse_order(self, clause: str | Sql) -> list[Expression]:
+    def parse_order(self, clause: SqlSource) -> list[Expression]:
         """Parse a sort order, whose terms may be unquoted names with a direction."""
+        clause = sql(clause) if isinstance(clause, Template) else clause
         text = _text_of(clause)
         quoted_text = self._quote_sort_term(text)
         if quoted_text == text and not re.search(r"""['"(\[{]""", text):

@@ -56,7 +56,9 @@ def database_source(
     for name in options.keys() - set(OPTIONS):
         raise TypeError(f"read_sql has no option {name!r}{did_you_mean(name, OPTIONS)}")
     if not isinstance(query, str) or re.match(r"\s*[\w+]+://", query):
-        raise TypeError("read_sql takes a SQL string first, and then the connection")
+        raise TypeError(
+            "read_sql takes a SQL string first, and then the connection. Pass values with params="
+        )
     if isinstance(parameters, str | bytes) or not isinstance(parameters, Sequence | Mapping | None):
         raise TypeError("params must be a list or a dictionary of values, as in params=[5]")
     declared = {

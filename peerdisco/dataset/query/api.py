@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from string.templatelib import Template
 from typing import Any
 
 import pyarrow as pa
@@ -15,7 +16,7 @@ from peerdisco.dataset.plan.doubts import check_doubts, list_undecided_outputs, 
 from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.plan.query_root import mark_query
 from peerdisco.dataset.planner_bugs import reporting_planner_bugs
-from peerdisco.dataset.query.catalog import Catalog, may_be_table
+from peerdisco.dataset.query.catalog import Catalog, is_frame, may_be_table
 from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.script import Answer, Script, parse_script
 from peerdisco.dataset.query.statements import SPLIT_IT, TOO_DEEP, ResultColumn
@@ -23,12 +24,13 @@ from peerdisco.dataset.query.summaries import build_summary
 from peerdisco.dataset.query.tables import bind_script
 from peerdisco.dataset.query.translation import translate
 from peerdisco.dataset.sql.expressions import Sql
+from peerdisco.dataset.sql.templates import split_template
 from peerdisco.dataset.tables.schemas import visible_names
 from peerdisco.errors import BadQuery
 
 
 @with_short_traceback
-def query(text: str, /, *, peer: Peer = None, **arguments: Any) -> Dataset:
+def query(text: str | Template, /, *, peer: Peer = None, **arguments: Any) -> Dataset:
     """Create a dataset from a SQL query in DuckDB's dialect.
 
     The query is checked immediately, and runs when you call an action such as `collect`. It can
@@ -38,7 +40,8 @@ def query(text: str, /, *, peer: Peer = None, **arguments: Any) -> Dataset:
 
     Args:
         text: One SELECT statement, which may follow CREATE VIEW statements. SUMMARIZE, DESCRIBE
-            and SHOW TABLES are accepted too.
+            and SHOW TABLES are accepted too. In a template string, a dataset or a data frame is a
+            table, and any other value is a parameter.
         peer: The cluster to use. By default, it is the cluster of the tables. See `connect`.
         arguments: An argument that the query names in FROM is a table: a dataset, or anything that
             `from_items` accepts, such as a data frame. `shop.orders` is the entry `orders` of a
@@ -58,7 +61,13 @@ def query(text: str, /, *, peer: Peer = None, **arguments: Any) -> Dataset:
         >>> text = "select city, sum(amount) as total from orders where amount > $low group by city"
         >>> peerdisco.query(text, orders=orders, low=2).take(5)
         [{'city': 'Oslo', 'total': 7}]
+        >>> low = 3
+        >>> peerdisco.query(t"select amount from {orders} where amount > {low}").take(5)
+        [{'amount': 4}]
     """
+    if isinstance(text, Template):
+        text, fields = split_template(text, arguments, is_frame)
+        arguments |= fields
     if not isinstance(text, str):
         raise TypeError(f"query takes SQL as a string; got {text!r:.100}")
     script = parse_script(text)

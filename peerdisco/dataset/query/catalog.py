@@ -44,7 +44,7 @@ class Location(str):
 def may_be_table(value: object) -> bool:
     """Return False for an argument that can only be a parameter, such as a string or a number."""
     is_collection = hasattr(type(value), "__iter__") and not isinstance(value, str | bytes)
-    return is_collection or _is_frame(value) or hasattr(type(value), "__arrow_c_stream__")
+    return is_collection or is_frame(value) or hasattr(type(value), "__arrow_c_stream__")
 
 
 def single_row_table() -> Node:
@@ -167,11 +167,12 @@ def _flatten(arguments: Mapping[Any, Any], schema: Name) -> Iterator[tuple[str, 
 def _is_schema(value: object) -> bool:
     """Return True for a mapping of tables, and False for a mapping of columns."""
     return isinstance(value, Mapping) and any(
-        _is_frame(member) or isinstance(member, Mapping) for member in value.values()
+        is_frame(member) or isinstance(member, Mapping) for member in value.values()
     )
 
 
-def _is_frame(value: object) -> bool:
+def is_frame(value: object) -> bool:
+    """Return True for a dataset, a data frame or an Arrow table."""
     # The type is asked, because the attribute of a lazy frame may compute something.
     return any(hasattr(type(value), name) for name in ("columns", "schema"))
 

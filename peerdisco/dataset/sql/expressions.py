@@ -10,6 +10,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cache, lru_cache
+from string.templatelib import Template
 from typing import Any, NamedTuple
 
 import duckdb
@@ -20,6 +21,7 @@ from peerdisco.dataset.sql.depth import PRINTED_LEVELS_MAX, cut_tree, is_deeper,
 from peerdisco.dataset.sql.engine import planning_engine, quoted
 from peerdisco.dataset.sql.equality_chains import merge_equalities
 from peerdisco.dataset.sql.long_lists import fold_lists, unfold_lists
+from peerdisco.dataset.sql.templates import split_template
 from peerdisco.dataset.sql.variances import VARIANCES
 from peerdisco.errors import BadQuery
 
@@ -65,14 +67,19 @@ class Sql:
     values: Mapping[str, Any]
 
 
-def sql(text: str, /, **values: Any) -> Sql:
+type SqlSource = str | Template | Sql
+"""The forms in which the user may pass a SQL expression."""
+
+
+def sql(text: str | Template, /, **values: Any) -> Sql:
     """Create a SQL expression with `$name` parameters.
 
     Dataset methods accept the result wherever they accept a SQL string. Parameter values are never
-    interpreted as SQL, so they need no quoting and cannot cause SQL injection.
+    interpreted as SQL, so they need no quoting and cannot cause SQL injection. The methods also
+    accept a template string such as `t"value = {city}"`, which needs no call of this function.
 
     Args:
-        text: The SQL expression.
+        text: The SQL expression. The values in a template string become parameters too.
         values: The value of each `$name` parameter.
 
     Returns:
@@ -87,6 +94,9 @@ def sql(text: str, /, **values: Any) -> Sql:
         >>> cities.filter(peerdisco.sql("value = $city", city="O'Fallon")).count()
         1
     """
+    if isinstance(text, Template):
+        text, fields = split_template(text, values)
+        values |= fields
     if isinstance(text, str) and _STATEMENT.match(text):
         raise BadQuery(
             "sql() creates an expression for methods such as filter. To run a whole statement, "
@@ -197,9 +207,12 @@ def direction(term: Tree) -> str:
 
 
 def as_sql(value: object) -> Sql:
-    """Convert a string or `Sql` argument to `Sql`, raising BadQuery for unquoted dates."""
+    """Convert a string, template or `Sql` to `Sql`, raising BadQuery for unquoted dates."""
+    value = sql(value) if isinstance(value, Template) else value
     if not isinstance(value, str | Sql):
-        raise TypeError(f"expected SQL, as a string or sql(...); got {value!r:.100}")
+        raise TypeError(
+            f"expected SQL, as a string, a template string or sql(...); got {value!r:.100}"
+        )
     source = Sql(value, {}) if isinstance(value, str) else value
     check_dates_are_quoted(source.text)
     return source
@@ -369,7 +382,7 @@ def substitute_parameter(node: Tree, source: Sql) -> Tree | None:
     value = sorted(value, key=repr) if isinstance(value, set | frozenset) else value
     try:
         return parse_tree(str(duckdb.ConstantExpression(value)))
-    except duckdb.Error, BadQuery:
+    except (duckdb.Error, BadQuery, TypeError):
         raise BadQuery(
             f"cannot convert the parameter {name}={value!r:.100} to a SQL value"
         ) from None
