@@ -91,7 +91,7 @@ def dump_with_extras[T](
                 CallOnLoad(dict.setdefault, (CallOnLoad(vars, (own_module(module),)), name, value))
                 for module, name, value in hinted_types(definitions)
             ),
-            *map(_WholeModule, imported_modules(definitions, required)),
+            *map(WholeModule, imported_modules(definitions, required)),
             *_registrations(definitions),
             *sent,
             # Assigning `__bases__` moves a class to the end of each base's subclasses, so this
@@ -200,7 +200,7 @@ def _registrations(definitions: Iterable[Any]) -> Iterator[CallOnLoad]:
 
 
 @dataclass(frozen=True, slots=True)
-class _WholeModule:
+class WholeModule:
     """A wrapper that pickles one of the user's modules with all of its picklable variables."""
 
     module: ModuleType

@@ -21,6 +21,7 @@ import types
 from annotationlib import ForwardRef
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from enum import Enum
 from functools import cache, lru_cache, partial
 from importlib import import_module
 from itertools import accumulate
@@ -74,10 +75,15 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # it has no types
         reduced[2][0].pop("__msgspec_cache__", None)  # msgspec adds it to any class that it uses.
         if isinstance(value, msgspec.StructMeta):
             reduced = _declare_fields(value, reduced)
+        elif "__slots__" in vars(value) and not issubclass(value, tuple | Enum):
+            reduced[1][3]["__slots__"] = value.__slots__  # Assigning it later creates no slots.
+        state, unused = reduced[2]
         if annotate := annotate_of(value):  # Assigning it empties the cache, so it comes first.
-            state = {"__annotate__": annotate, **reduced[2][0]}, reduced[2][1]
-            return *reduced[:2], state, *reduced[3:]
-        return reduced
+            state = {"__annotate__": annotate, **state}
+        # A local class keeps cloudpickle's plain name, under which `pickle` finds it in a task.
+        if "." in value.__qualname__ and "<" not in value.__qualname__:
+            unused["name"] = CallOnLoad(setattr, (value, "__qualname__", value.__qualname__))
+        return *reduced[:2], (state, unused), *reduced[3:]
 
     def _reduce_function(self, function: FunctionType) -> Any:
         bare = detach(function) if is_deferred(function) else copy_without_hints(function)
@@ -316,7 +322,7 @@ def _reduce_named(value: Any) -> Any:
         elif repr(value) != name:
             make = partial(make, repr=repr(value))
         made = CallOnLoad(eval, (f"make({name!r})", {"__name__": module, "make": make}))
-    return _reduce_global(value, module, name, made)
+    return _reduce_global(value, module, name if _is_global(value) else f"<{name}>", made)
 
 
 def _reduce_global(value: object, module: str, name: str, made: CallOnLoad) -> tuple[Any, ...]:

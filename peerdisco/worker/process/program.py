@@ -13,6 +13,7 @@ from pathlib import Path
 from peerdisco.program.files import Package
 from peerdisco.worker.loading import FunctionCache, Functions, MissingHere
 from peerdisco.worker.local_files import LocalFiles
+from peerdisco.worker.process.pools import share_with_children
 from peerdisco.worker.program.definitions import Definitions
 
 
@@ -30,6 +31,8 @@ class ProgramCache(FunctionCache):
             raise MissingHere("this worker was not started in the job's environment")
         assert isinstance(functions.loader, Definitions)
         functions.loader.add_packages(functions.payload.packages)
+        if functions.options.items:
+            share_with_children(functions.loader)
         return functions
 
 

@@ -73,3 +73,38 @@ def test_definitions_arrive_unchanged_in_the_first_job_and_in_the_second(
 def test_definitions_arrive_unchanged_from_a_program_that_runs_on_the_cluster(three, tmp_path):
     write_program(tmp_path)
     check(run(three[0], tmp_path, "-m", "peerdisco", "run", "program.py", "--", "map"), tmp_path)
+
+
+POOLS = """
+import concurrent.futures, json, multiprocessing
+import peerdisco
+from shapes import Square
+
+OFFSET = 1
+
+def area(side):
+    return Square(side * side + OFFSET)
+
+def areas(method):
+    context = multiprocessing.get_context(method)
+    with context.Pool(1) as pool, concurrent.futures.ProcessPoolExecutor(1, context) as executor:
+        return [square.area for square in (*pool.map(area, [2]), *executor.map(area, [3]))]
+
+if __name__ == "__main__":
+    seen = list(peerdisco.map(areas, [None, "spawn"]))
+    with peerdisco.Executor() as executor:
+        for OFFSET in (1, 2):
+            seen.append(executor.submit(areas, None).result())
+    rows = peerdisco.from_items([{"method": "forkserver"}])
+    seen.append(rows.with_columns(areas=peerdisco.call(areas, "method")).take(1)[0]["areas"])
+    print(json.dumps(seen))
+"""
+
+
+def test_the_children_of_a_pool_find_the_functions_of_the_program(three, tmp_path):
+    pytest.importorskip("duckdb")
+    (tmp_path / "shapes.py").write_text(
+        "from dataclasses import dataclass\n@dataclass\nclass Square:\n    area: int\n"
+    )
+    (tmp_path / "program.py").write_text(POOLS)
+    assert [[5, 10]] * 3 + [[6, 11]] * 2 == run(three[0], tmp_path, "program.py")
