@@ -215,7 +215,7 @@ def as_bad_input() -> Iterator[None]:
 
     BadRecord is raised when records do not fit a requested format.
     """
-    from peerdisco.dataflow.errors import BadRecord  # its package loads zstandard
+    from peerdisco.dataflow.errors import BadRecord  # slow to import
 
     try:
         yield

@@ -31,10 +31,11 @@ from itertools import chain
 from types import NoneType
 from typing import Any, BinaryIO, NamedTuple
 
-import zstandard
+from compression import zstd
 
 from peerdisco import native
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords
+from peerdisco.dataflow.texts import zstd_frames
 from peerdisco.dataflow.values.item_results import load_results
 from peerdisco.dataflow.values.own_modules import own_modules
 from peerdisco.dataflow.values.trust import loads_trusted, loads_untrusted
@@ -61,8 +62,9 @@ _HAS_EMPTY_GROUPS = pickle.dumps(dict.fromkeys(range(1000)), 5).endswith(b"(u.")
 """Whether this Python pickles an empty group of items after a dictionary's last full one."""
 
 _RAW_BYTES_MAX = 63
+_RAW_HEAD_BYTES = 9
 _RAW_HEADS = [
-    zstandard.FRAME_HEADER + struct.pack("<BBHx", 0x20, size, size << 3 | 1)
+    zstd_frames.MAGIC + struct.pack("<BBHx", 0x20, size, size << 3 | 1)
     for size in range(_RAW_BYTES_MAX + 1)
 ]
 """By size, the head of a zstd frame with one raw block (RFC 8878), for what is too short to
@@ -112,7 +114,7 @@ class BatchEncoder:
     """Encodes batches of records as compressed frames of about `BATCH_BYTES_TARGET` bytes."""
 
     def __init__(self, level: int = 1) -> None:
-        self._compressor = zstandard.ZstdCompressor(level=level)
+        self._compressor = zstd.ZstdCompressor(level)
         self._step = _STEP_FIRST
 
     def encode(self, batch: Batch | Framed) -> Iterator[Framed]:
@@ -142,7 +144,7 @@ class BatchEncoder:
                 stored = _RAW_HEADS[length] + data
             else:
                 _check_size(data)
-                stored = self._compressor.compress(data)
+                stored = self._compressor.compress(data, zstd.ZstdCompressor.FLUSH_FRAME)
             yield framed(_BATCH, stored, part.records)
 
 
@@ -222,10 +224,9 @@ def read_frames(file: BinaryIO) -> Iterator[Frame]:
 def batch_decoder(*, trusted: bool, placeholders: bool = False) -> Callable[[Frame], Batch]:
     """Return a function that decodes a frame into a batch. See `read_batches` for the options."""
     loads = loads_trusted if trusted else partial(loads_untrusted, placeholders=placeholders)
-    decompressor = zstandard.ZstdDecompressor()
 
     def decode(frame: Frame) -> Batch:
-        data = _decompress(decompressor, frame.stored)
+        data = _decompress(frame.stored)
         if frame.kind != ITEMS:
             return _to_batch(loads(data), frame.records)
         first, values = load_results(data, trusted=trusted, placeholders=placeholders)
@@ -241,10 +242,9 @@ def item_results(file: BinaryIO, *, trusted: bool) -> list[Any]:
 
     Raises CorruptRecords.
     """
-    decompressor = zstandard.ZstdDecompressor()
     values = []
     for frame in read_frames(file):
-        data = _decompress(decompressor, frame.stored)
+        data = _decompress(frame.stored)
         values += load_results(data, trusted=trusted, refuses=False)[1]
     return values
 
@@ -274,7 +274,7 @@ def frame_places(file: BinaryIO) -> tuple[list[int], list[int]]:
 def frame_at(file: BinaryIO, offset: int) -> bytes:
     """Return the decompressed payload of the frame at an offset. Raises CorruptRecords."""
     file.seek(offset)
-    return _decompress(zstandard.ZstdDecompressor(), _read_frame(file).stored)
+    return _decompress(_read_frame(file).stored)
 
 
 def joined_batches(streams: Iterable[bytes]) -> Iterator[Batch]:
@@ -282,7 +282,6 @@ def joined_batches(streams: Iterable[bytes]) -> Iterator[Batch]:
 
     Batches without counts are merged, since each batch costs as much time as dozens of records.
     """
-    decompress = zstandard.ZstdDecompressor().decompress
     start = len(MAGIC)
     keys: list[Any] = []
     values: list[Any] = []
@@ -291,7 +290,11 @@ def joined_batches(streams: Iterable[bytes]) -> Iterator[Batch]:
         offset = start
         while (frame := _FRAME.unpack_from(stream, offset))[0] == _BATCH:
             offset += _FRAME.size + frame[2]
-            data = decompress(stream[offset - frame[2] : offset])
+            stored = stream[offset - frame[2] : offset]
+            # Creating a decompressor would take longer than loading a raw batch.
+            data = stored[_RAW_HEAD_BYTES:]
+            if len(data) > _RAW_BYTES_MAX or not stored.startswith(_RAW_HEADS[len(data)]):
+                data = zstd.ZstdDecompressor().decompress(stored)
             columns: Any = loads_trusted(data)
             is_plain = columns[2] is None and type(columns[1]) is list
             if is_plain:
@@ -411,12 +414,13 @@ def _read_frame(file: BinaryIO) -> Frame:
     return Frame(kind, stored, records)
 
 
-def _decompress(decompressor: zstandard.ZstdDecompressor, stored: bytes) -> bytes:
+def _decompress(stored: bytes) -> bytes:
     try:
-        if not 0 <= zstandard.frame_content_size(stored) <= BATCH_BYTES_MAX:
+        size = zstd.get_frame_info(stored).decompressed_size
+        if size is None or size > BATCH_BYTES_MAX:
             raise CorruptRecords("the record stream is damaged: a batch has an invalid size")
-        return decompressor.decompress(stored)
-    except zstandard.ZstdError as error:
+        return zstd_frames.decompress_frame(stored, size)
+    except zstd.ZstdError as error:
         raise CorruptRecords(f"the record stream is damaged: {error}") from None
 
 

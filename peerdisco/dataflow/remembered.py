@@ -10,10 +10,11 @@ import pickle
 from collections.abc import Iterator
 from typing import Any, BinaryIO, NamedTuple
 
-import zstandard
+from compression import zstd
 
 from peerdisco.dataflow.errors import CorruptRecords
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
+from peerdisco.dataflow.texts.zstd_frames import MAGIC
 from peerdisco.dataflow.values.item_results import loader_for
 from peerdisco.dataflow.values.models import DEPTH_MAX, as_plain
 from peerdisco.dataflow.values.trust import loads_untrusted
@@ -41,8 +42,8 @@ class Pickled(NamedTuple):
 
     @classmethod
     def decoded(cls, stored: bytes, *, trusted: bool = True) -> Pickled:
-        if stored.startswith(zstandard.FRAME_HEADER):
-            stored = zstandard.decompress(stored)
+        if stored.startswith(MAGIC):
+            stored = zstd.decompress(stored)
         fields: Any = (pickle.loads if trusted else loads_untrusted)(stored)
         pickled = cls(*fields)
         names = [name for name in pickled.classes if name.startswith(FILE)]
@@ -52,7 +53,7 @@ class Pickled(NamedTuple):
     def encoded(self) -> bytes:
         files = {FILE + name: digest.encode() for name, digest in self.files}
         stored = pickle.dumps((self.data, self.classes | files, self.counters), 5)
-        return stored if len(stored) < COMPRESSED_BYTES_MIN else zstandard.compress(stored, 1)
+        return stored if len(stored) < COMPRESSED_BYTES_MIN else zstd.compress(stored, 1)
 
     def loaded(self, *, trusted: bool = True, placeholders: bool = False) -> Any:
         load = loader_for(self.classes, trusted=trusted, placeholders=placeholders, is_old=True)

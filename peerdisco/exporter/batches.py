@@ -3,7 +3,7 @@
 import pickle
 from typing import Any, BinaryIO
 
-import zstandard
+from compression import zstd
 
 from peerdisco.dataflow.record_stream import ITEMS, ITEMS_MAGIC, RecordWriter, framed, read_frames
 from peerdisco.dataflow.values.item_results import Raised
@@ -15,12 +15,12 @@ def write_redacted(source: BinaryIO, target: BinaryIO) -> None:
     """Copy a stream of results. The values stay pickled, so that they do not change."""
     writer = RecordWriter(target, ITEMS_MAGIC)
     for frame in read_frames(source):
-        results: Any = loads_untrusted(zstandard.decompress(frame.stored))
+        results: Any = loads_untrusted(zstd.decompress(frame.stored))
         first, values, pickles, raised, _ = results
         safe = {position: _redact(error) for position, error in raised.items()}
         # The classes are left out, because they contain the program's code and its globals.
         data = pickle.dumps((first, values, pickles, safe, {}), 5)
-        writer.write_framed(*framed(ITEMS, zstandard.compress(data), frame.records))
+        writer.write_framed(*framed(ITEMS, zstd.compress(data), frame.records))
     writer.finish()
 
 

@@ -8,7 +8,10 @@ _AT_LEAST = re.compile(r"([\w.-]+)[^;]*>=\s*([\d.]+)[^;]*")
 """Matches a requirement that has a minimum version and does not belong to an extra."""
 
 WORKERS_NEED = ("blake3", "cbor2", "cloudpickle", "lz4", "msgspec", "zstandard")
-"""The libraries that workers need, and that every job's environment therefore contains."""
+"""The libraries that workers need, and that every job's environment therefore contains.
+
+Only the workers of release 0.11.0 import zstandard.
+"""
 
 
 def find_outdated(version_of: Callable[[str], str | None]) -> list[tuple[str, str, str]]:

@@ -10,7 +10,7 @@ from importlib import import_module
 from importlib.util import find_spec
 from typing import NamedTuple
 
-import zstandard
+from compression import zstd
 from hypothesis import strategies as st
 
 from tests.differential.entrances import named
@@ -64,7 +64,7 @@ COMPRESSIONS = [
     ("", gzipped),
     (".bz2", bz2.compress),
     (".xz", lambda content: lzma.compress(content, preset=0)),
-    (".zst", zstandard.compress),
+    (".zst", zstd.compress),
     *([(".lz4", import_module("lz4.frame").compress)] if find_spec("lz4") else []),
     (".zip", zipped),
 ]

@@ -329,7 +329,7 @@ def _choose_chunk_bytes(cluster: Cluster, paths: Sequence[Path], *, has_rows: bo
 def _choose_chunking(cut: Cut, encoding: str | None, rows: Dialect | None) -> Chunking | None:
     if not cut.chunk_bytes:
         return None
-    from peerdisco.client.storage.chunk_contents import Chunking  # It loads zstandard.
+    from peerdisco.client.storage.chunk_contents import Chunking  # slow to import
 
     return Chunking(
         chunk_bytes=cut.chunk_bytes,

@@ -18,6 +18,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
 from urllib.parse import unquote, urlsplit
 
+from compression import zstd
+
 from peerdisco.client.errors import BadInput, as_bad_input
 from peerdisco.client.simulating import check_write
 from peerdisco.client.steps.current import Steps
@@ -43,17 +45,11 @@ if TYPE_CHECKING:
 GZIP_LEVEL = 6
 
 
-def _open_zstandard(path: Path) -> Any:
-    import zstandard  # slow to import
-
-    return zstandard.open(path, "wb")
-
-
 COMPRESSIONS: dict[str, Callable[[Path], Any]] = {
     "gz": lambda path: gzip.open(path, "wb", GZIP_LEVEL),  # noqa: SIM115 - the caller closes it
     "bz2": lambda path: bz2.BZ2File(path, "wb"),
     "xz": lambda path: lzma.open(path, "wb"),  # noqa: SIM115 - likewise
-    "zst": _open_zstandard,
+    "zst": lambda path: zstd.ZstdFile(path, "wb"),
 }
 """The function that opens a file for writing, by the last extension of its name."""
 OTHER_COMPRESSIONS = ("7z", "br", "deflate", "gzip", "lz4", "lzma", "snappy", "zip", "zstd")
@@ -171,7 +167,7 @@ def stage_file(cluster: Cluster, name: str, form: str) -> Iterator[Path]:
 
 def _store_in_tag(cluster: Cluster, tag: str, path: Path) -> None:
     """Replace a tag's contents with a file. Line-based formats are chunked for later jobs."""
-    from peerdisco.client.ddfs import DDFS  # these load zstandard
+    from peerdisco.client.ddfs import DDFS  # slow to import
     from peerdisco.client.storage.chunk_contents import Chunking
     from peerdisco.client.storage.chunking import store
 

@@ -67,7 +67,7 @@ def with_partition_types(reader: Any, names: Iterable[str]) -> tuple[Any, dict[s
     """
     if reader is None:
         return None, {}
-    from peerdisco.functions.readers import parquet_reader  # it loads zstandard
+    from peerdisco.functions.readers import parquet_reader  # slow to import
 
     if getattr(reader, "func", reader) is not parquet_reader:
         return reader, {}

@@ -11,6 +11,7 @@ import errno
 import gzip
 import io
 import lzma
+import sys
 import zipfile
 import zlib
 from collections.abc import Callable, Iterator
@@ -18,7 +19,7 @@ from contextlib import suppress
 from functools import partial
 from typing import IO, Any, BinaryIO, NamedTuple, NoReturn, Protocol, cast
 
-import zstandard
+from compression import zstd
 
 from peerdisco.dataflow.errors import CorruptRecords, UnreadableKind
 from peerdisco.dataflow.texts.streams import (
@@ -180,7 +181,8 @@ def wants_compressed(error: BaseException) -> bool:
         lzma.LZMAError,
         zipfile.BadZipFile,
         tarfile.TarError,
-        zstandard.ZstdError,
+        zstd.ZstdError,
+        getattr(sys.modules.get("zstandard"), "ZstdError", zstd.ZstdError),  # if the user has it
         io.UnsupportedOperation,  # an external decompressor needs a file descriptor
     )
     is_bzip2 = isinstance(error, OSError) and str(error) == "Invalid data stream"

@@ -20,11 +20,16 @@ from collections.abc import Callable, Iterator
 from itertools import accumulate
 from typing import BinaryIO
 
-import zstandard
+from compression import zstd
 
 from peerdisco.dataflow.errors import CorruptRecords
 from peerdisco.dataflow.texts.streams import BlockStream
-from peerdisco.dataflow.texts.zstd_frames import NOTE_BYTES_MAX, read_frames
+from peerdisco.dataflow.texts.zstd_frames import (
+    CHECKED,
+    NOTE_BYTES_MAX,
+    decompress_frame,
+    read_frames,
+)
 from peerdisco_common.range_file import RangeFile, ReadAt, reading_at
 
 SKIPPABLE_START, SKIPPABLE_HEAD, SKIPPABLE_TABLE = 0x184D2A5C, 0x184D2A5D, 0x184D2A5E
@@ -52,7 +57,7 @@ class LinesWriter:
     def __init__(self, file: BinaryIO, beginning: bytes = b"") -> None:
         assert len(beginning) <= START_BYTES_MAX
         self._file = file
-        self._compressor = zstandard.ZstdCompressor(level=1, write_checksum=True)
+        self._compressor = zstd.ZstdCompressor(options=CHECKED)
         self._table = [(file.write(MAGIC), 0)]
         if beginning:
             head = struct.pack("<II", SKIPPABLE_START, len(beginning))
@@ -62,7 +67,8 @@ class LinesWriter:
     def write(self, lines: bytes) -> None:
         """Append whole lines as one frame."""
         assert len(lines) <= FRAME_BYTES_MAX
-        self._table.append((self._file.write(self._compressor.compress(lines)), len(lines)))
+        stored = self._compressor.compress(lines, zstd.ZstdCompressor.FLUSH_FRAME)
+        self._table.append((self._file.write(stored), len(lines)))
         self.size += len(lines)
 
     def close(self) -> None:
@@ -116,10 +122,10 @@ class Frames:
     def _decompress(self, number: int, stored: memoryview) -> bytes:
         size = self._text[number + 1] - self._text[number]
         try:
-            if zstandard.frame_content_size(stored) != size:
+            if zstd.get_frame_info(stored).decompressed_size != size:
                 raise CorruptRecords("the compressed text is damaged: its frame index is invalid")
-            return zstandard.ZstdDecompressor().decompress(stored)  # not thread-safe
-        except zstandard.ZstdError as error:
+            return decompress_frame(stored, size)
+        except zstd.ZstdError as error:
             raise CorruptRecords(f"the compressed text is damaged: {error}") from None
 
 

@@ -16,7 +16,7 @@ from functools import partial
 from types import FunctionType
 from typing import Any
 
-from zstandard import ZstdError
+from compression.zstd import ZstdError
 
 from peerdisco.dataflow.files import Files
 from peerdisco.items.blocks import BlockContent, Entry, ItemSetup

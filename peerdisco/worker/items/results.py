@@ -12,7 +12,7 @@ from contextlib import suppress
 from types import FunctionType, SimpleNamespace
 from typing import Any, BinaryIO
 
-import zstandard
+from compression import zstd
 
 from peerdisco.dataflow.record_stream import (
     BATCH_BYTES_MAX,
@@ -63,7 +63,7 @@ class ResultWriter:
 
     def __init__(self, file: BinaryIO, first: int, counts: dict[str, int] | None = None) -> None:
         self._writer = RecordWriter(file, ITEMS_MAGIC)
-        self._compressor = zstandard.ZstdCompressor(level=1)
+        self._compressor = zstd.ZstdCompressor(1)
         self._first = first
         self._pickles: dict[int, bytes] = {}
         self._raised: dict[int, Raised] = {}
@@ -152,7 +152,8 @@ class ResultWriter:
         for held in (self.values, self._pickles, self._raised):
             held.clear()
         self._pickler.clear()
-        self._writer.write_framed(*framed(ITEMS, self._compressor.compress(data), count))
+        stored = self._compressor.compress(data, zstd.ZstdCompressor.FLUSH_FRAME)
+        self._writer.write_framed(*framed(ITEMS, stored, count))
         # `size` has not counted the numbers, which may be long.
         self._flushed_size = self.size = max(self.size, self._flushed_size + len(data))
 

@@ -13,7 +13,7 @@ from contextlib import suppress
 from importlib.util import find_spec
 from itertools import islice
 
-import zstandard
+from compression import zstd
 
 from peerdisco.dataflow import disco_stream, record_stream
 from peerdisco.dataflow.errors import CorruptRecords, UnsafeRecord
@@ -40,7 +40,7 @@ def stored_batch(choices):
 
 def pickled_batch(choices):
     records, pickled = choices.below(256), choices.rest()
-    check_frame(record_stream._BATCH, records, zstandard.compress(pickled))
+    check_frame(record_stream._BATCH, records, zstd.compress(pickled))
 
 
 def any_columns(choices):
@@ -50,7 +50,7 @@ def any_columns(choices):
     records = BATCH.records
     with suppress(TypeError, ValueError, IndexError, OverflowError):
         records = int(sum(columns[2])) % 2**64
-    check_frame(record_stream._BATCH, records, zstandard.compress(pickle.dumps(tuple(columns))))
+    check_frame(record_stream._BATCH, records, zstd.compress(pickle.dumps(tuple(columns))))
 
 
 def stored_table(choices):
@@ -98,7 +98,7 @@ def seeds():
         return bytes([LAYERS.index(layer)]) + b"".join(parts)
 
     pickled, records = record_stream.dumps_columns(BATCH), bytes([BATCH.records])
-    stored = zstandard.compress(pickled)
+    stored = zstd.compress(pickled)
     yield seed(whole_file, stream_of(record_stream._BATCH, BATCH.records, stored))
     yield seed(stored_batch, records, stored)
     yield seed(pickled_batch, records, pickled)

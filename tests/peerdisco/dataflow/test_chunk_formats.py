@@ -8,7 +8,7 @@ from collections import OrderedDict
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-import zstandard
+from compression import zstd
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -72,13 +72,13 @@ def test_a_compressed_text_is_read_from_beginning_to_end_and_from_anywhere(frame
 @pytest.mark.quick
 def test_every_zstd_tool_decompresses_a_compressed_text():
     data = compressed(b"one\n" * 1000, b"two\n")
-    reader = zstandard.ZstdDecompressor().stream_reader(io.BytesIO(data), read_across_frames=True)
+    reader = zstd.ZstdFile(io.BytesIO(data))
     assert reader.read() == b"one\n" * 1000 + b"two\n"
 
 
 @pytest.mark.quick
 def test_only_our_own_chunks_are_decoded():
-    stored = zstandard.compress(b"somebody's own archive")
+    stored = zstd.compress(b"somebody's own archive")
     for data in (stored, b"", b"text\n"):
         assert detect(data) is not TEXT_CHUNK
     assert text_of(io.BytesIO(compressed(b"a\n", b"bc\n"))).read() == b"a\nbc\n"

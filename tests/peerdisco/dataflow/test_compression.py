@@ -12,7 +12,7 @@ import zlib
 from collections.abc import Callable
 
 import pytest
-import zstandard
+from compression import zstd
 
 from peerdisco.dataflow.errors import CorruptRecords, UnreadableKind
 from peerdisco.dataflow.texts.compression import is_compressed, is_damage, open_decompressed
@@ -23,9 +23,9 @@ Compress = Callable[[bytes], bytes]
 TEXT = b"".join(b"line %d\n" % number for number in range(50_000))
 
 
-def zstd(data):
+def zstd_frame(data):
     """As the command writes it, which does not know the size before."""
-    compressor = zstandard.ZstdCompressor(write_checksum=True).compressobj()
+    compressor = zstd.ZstdCompressor(options={zstd.CompressionParameter.checksum_flag: 1})
     return compressor.compress(data) + compressor.flush()
 
 
@@ -56,7 +56,7 @@ def tarred(name, data, form=tarfile.PAX_FORMAT):
 
 
 STREAMS = pytest.mark.parametrize(
-    "compress", [gzip.compress, bz2.compress, lzma.compress, zstd, lz4]
+    "compress", [gzip.compress, bz2.compress, lzma.compress, zstd_frame, lz4]
 )
 
 
@@ -64,7 +64,7 @@ def text_of(data, name=""):
     return open_decompressed(data[:HEAD_BYTES], io.BytesIO(data), name).read()
 
 
-@pytest.mark.quick("-zstd")
+@pytest.mark.quick("-zstd_frame")
 @pytest.mark.parametrize(
     "compress",
     [
@@ -72,8 +72,8 @@ def text_of(data, name=""):
         bz2.compress,
         lzma.compress,
         lzma_alone,
-        zstd,
-        zstandard.compress,
+        zstd_frame,
+        zstd.compress,
         lz4,
         lambda data: zipped({"text": data}),
         lambda data: zipped({"folder/text": data, "__MACOSX/text": b"\0\5\x16\7"}),
@@ -161,8 +161,7 @@ def test_memory_is_bounded_however_well_a_text_compresses(compress):
 @pytest.mark.quick
 def test_a_large_window_is_read_up_to_a_limit_and_refused_beyond_it():
     def long(log):
-        parameters = zstandard.ZstdCompressionParameters(window_log=log)
-        compressor = zstandard.ZstdCompressor(compression_params=parameters).compressobj()
+        compressor = zstd.ZstdCompressor(options={zstd.CompressionParameter.window_log: log})
         return compressor.compress(TEXT) + compressor.flush()
 
     assert TEXT == text_of(long(28))

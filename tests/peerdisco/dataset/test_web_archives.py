@@ -13,7 +13,7 @@ from datetime import UTC, datetime
 from itertools import accumulate
 
 import pytest
-import zstandard
+from compression import zstd
 
 pytest.importorskip("duckdb")
 brotli = pytest.importorskip("brotli")
@@ -91,7 +91,7 @@ def test_a_url_need_not_be_utf8():
     assert row["url"] == "http://a/\bé"
 
 
-@pytest.mark.parametrize("compress", [bytes, gzip.compress, lzma.compress, zstandard.compress])
+@pytest.mark.parametrize("compress", [bytes, gzip.compress, lzma.compress, zstd.compress])
 def test_files_are_compressed_by_record_or_as_a_whole(compress):
     assert payloads_of(b"".join(map(compress, RECORDS))) == PAYLOADS
     assert payloads_of(compress(b"".join(RECORDS))) == PAYLOADS
@@ -121,7 +121,7 @@ ENCODED = {
     b"Content-Encoding: deflate": zlib.compress(PAGE),
     b"Content-Encoding: identity, deflate": zlib.compress(PAGE, wbits=-15),
     b"Content-Encoding: br": brotli.compress(PAGE),
-    b"Content-Encoding: zstd": zstandard.compress(PAGE),
+    b"Content-Encoding: zstd": zstd.compress(PAGE),
     b"Transfer-Encoding: gzip, chunked": chunked(gzip.compress(PAGE)),
     b"Content-Encoding: br\r\nContent-Encoding: gzip": gzip.compress(brotli.compress(PAGE)),
 }
@@ -146,7 +146,7 @@ def test_encodings_are_undone_unless_the_crawler_has_done_so(header):
         (b"Transfer-Encoding: chunked", b"17\r\n"),
         (b"Content-Encoding: gzip", gzip.compress(PAGE, mtime=0)[:11]),
         (b"Content-Encoding: br, gzip", gzip.compress(brotli.compress(PAGE), mtime=0)[:11]),
-        (b"Content-Encoding: zstd", zstandard.compress(PAGE)[:-1]),
+        (b"Content-Encoding: zstd", zstd.compress(PAGE)[:-1]),
     ],
     ids=["chunked", "gzip", "two codings", "zstd"],
 )
@@ -191,13 +191,13 @@ def test_values_that_are_no_codings_are_ignored_with_one_warning():
     assert len(caught) == 1
 
 
-@pytest.mark.parametrize("store", [bytes, zstandard.compress])
+@pytest.mark.parametrize("store", [bytes, zstd.compress])
 def test_a_zstd_file_may_begin_with_its_dictionary(store, monkeypatch):
     payloads = [b"page %x" % number**9 for number in range(3000)]
     records = list(map(response, payloads))
-    dictionary = zstandard.train_dictionary(100_000, records)
-    frames = b"".join(map(zstandard.ZstdCompressor(dict_data=dictionary).compress, records))
-    stored = store(dictionary.as_bytes())
+    dictionary = zstd.train_dict(records, 100_000)
+    frames = b"".join(zstd.compress(record, zstd_dict=dictionary) for record in records)
+    stored = store(dictionary.dict_content)
     archive = struct.pack("<II", 0x184D2A5D, len(stored)) + stored + frames
     assert payloads_of(archive * 2) == payloads * 2
     with pytest.raises(BadRow, match="dictionary that the file does not contain"):
@@ -282,7 +282,7 @@ def test_huge_records_and_bodies_are_refused_in_bounded_memory():
         gzip.compress(b"WARC/1.0\r\nA: " + huge, 1),
         response(gzip.compress(huge), b"Content-Encoding: gzip\r\n"),
         response(brotli.compress(huge, quality=1), b"Content-Encoding: br\r\n"),
-        response(zstandard.compress(huge), b"Content-Encoding: zstd\r\n"),
+        response(zstd.compress(huge), b"Content-Encoding: zstd\r\n"),
     ]
     tracemalloc.start()
     try:

@@ -63,7 +63,7 @@ def old_python(tmp_path):
 def publish_wheels(net, old_python):
     """Give all machines an index, in which `compiled` 1.0 has no wheel for our Python."""
     index = Wheels(net.operator.folder).folder
-    download = ["-m", "pip", "download", "-q", "-d", index, *WORKERS_NEED, "zstandard"]
+    download = ["-m", "pip", "download", "-q", "-d", index, *WORKERS_NEED, "zstd"]
     subprocess.run([old_python, *download], check=True)
     tag = subprocess.check_output([old_python, "-c", "import sys; print(sys.version_info[1])"])
     build_wheel(index, "compiled", "1.0", tag=f"cp3{int(tag)}-cp3{int(tag)}-manylinux1_x86_64")

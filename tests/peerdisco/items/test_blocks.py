@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import partial
 
 import pytest
-from zstandard import ZstdError
+from compression.zstd import ZstdError
 
 from peerdisco.dataflow.record_stream import item_results
 from peerdisco.dataflow.records import read_records

@@ -7,7 +7,7 @@ import tracemalloc
 from collections import Counter
 
 import pytest
-import zstandard
+from compression import zstd
 
 from peerdisco.dataflow import default_partition
 from peerdisco.dataflow.records import chain_reader
@@ -57,9 +57,7 @@ def test_a_map_gets_lines_that_all_end_with_a_newline(bench):
     assert ["one\n", "two\n", "\n", "last\n"] == [entry for entry, _ in bench.records(outcome)]
 
 
-@pytest.mark.parametrize(
-    "compress", [gzip.compress, bz2.compress, lzma.compress, zstandard.compress]
-)
+@pytest.mark.parametrize("compress", [gzip.compress, bz2.compress, lzma.compress, zstd.compress])
 def test_compressed_text_is_decompressed_and_truncation_is_an_input_error(bench, compress):
     """Regression: compressed text from a web server came as lines of garbage."""
     data = compress(b"one\ntwo\n" * 1000)

@@ -6,7 +6,7 @@ import lzma
 from decimal import Decimal
 
 import pytest
-import zstandard
+from compression import zstd
 
 from peerdisco import BadInput, Columns, Job
 from peerdisco.dataflow.errors import BadRecord
@@ -230,7 +230,7 @@ def test_pairs_keep_large_integers_and_nanoseconds():
         assert [value] == of_values(value).to_arrow()["value"].to_pylist()
 
 
-@pytest.mark.parametrize(("ending", "library"), [("bz2", bz2), ("xz", lzma), ("zst", zstandard)])
+@pytest.mark.parametrize(("ending", "library"), [("bz2", bz2), ("xz", lzma), ("zst", zstd)])
 def test_a_saved_file_is_compressed_as_its_name_says(tmp_path, ending, library):
     of_values("a").save(tmp_path / f"o.csv.{ending}")
     with library.open(tmp_path / f"o.csv.{ending}", "rt") as file:

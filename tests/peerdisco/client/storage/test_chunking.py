@@ -7,7 +7,7 @@ import lzma
 import random
 
 import pytest
-import zstandard
+from compression import zstd
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -41,7 +41,7 @@ def stored(ddfs, urls):
 
 @pytest.mark.parametrize(
     "compress",
-    [bytes, gzip.compress, bz2.compress, lzma.compress, zstandard.ZstdCompressor().compress],
+    [bytes, gzip.compress, bz2.compress, lzma.compress, zstd.compress],
     ids=["plain", "gzip", "bzip2", "xz", "zstd"],
 )
 def test_inputs_of_every_compression_are_decompressed(ddfs, tmp_path, compress):
@@ -129,7 +129,7 @@ def test_damaged_inputs_and_failing_readers_change_no_tag(ddfs, tmp_path):
             gzip.compress(TEXT)[:-9],
             bz2.compress(TEXT)[:-9],
             lzma.compress(TEXT, preset=0)[:-9],
-            zstandard.compress(TEXT)[:-9],
+            zstd.compress(TEXT)[:-9],
             gzip.compress(TEXT)[:100] + b"\0" * 100,
             bz2.compress(TEXT)[:100] + b"\0" * 100,
             b"\x28\xb5\x2f\xfd" + b"\xff" * 100,

@@ -14,7 +14,7 @@ from urllib.parse import quote
 
 import msgspec
 import pytest
-import zstandard
+from compression import zstd
 
 import peerdisco
 from peerdisco import DDFS, Command, Job, PeerdiscoError, Refused, connect
@@ -172,8 +172,8 @@ def list_paths(routes, jobs, tags):
 
 def decompress_frames(body):
     """Return the contents of a stream of records, or nothing for any other response."""
-    with suppress(CorruptRecords, zstandard.ZstdError):
-        return b"".join(zstandard.decompress(one.stored) for one in read_frames(io.BytesIO(body)))
+    with suppress(CorruptRecords, zstd.ZstdError):
+        return b"".join(zstd.decompress(one.stored) for one in read_frames(io.BytesIO(body)))
     return b""
 
 
