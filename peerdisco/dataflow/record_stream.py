@@ -26,12 +26,11 @@ import struct
 import sys
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from compression import zstd
 from functools import lru_cache, partial
 from itertools import chain
 from types import NoneType
 from typing import Any, BinaryIO, NamedTuple
-
-from compression import zstd
 
 from peerdisco import native
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords

@@ -8,9 +8,8 @@ Each is pickled like the result of an item, and compressed if it is large enough
 import dataclasses
 import pickle
 from collections.abc import Iterator
-from typing import Any, BinaryIO, NamedTuple
-
 from compression import zstd
+from typing import Any, BinaryIO, NamedTuple
 
 from peerdisco.dataflow.errors import CorruptRecords
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads

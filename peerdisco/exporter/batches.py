@@ -1,9 +1,8 @@
 """Copies a batch of a map's results, keeping only the class and the lines of each exception."""
 
 import pickle
-from typing import Any, BinaryIO
-
 from compression import zstd
+from typing import Any, BinaryIO
 
 from peerdisco.dataflow.record_stream import ITEMS, ITEMS_MAGIC, RecordWriter, framed, read_frames
 from peerdisco.dataflow.values.item_results import Raised

@@ -6,11 +6,11 @@ import gzip
 import io
 import lzma
 import zipfile
+from compression import zstd
 from importlib import import_module
 from importlib.util import find_spec
 from typing import NamedTuple
 
-from compression import zstd
 from hypothesis import strategies as st
 
 from tests.differential.entrances import named

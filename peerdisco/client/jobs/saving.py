@@ -11,14 +11,13 @@ import re
 import shutil
 import tempfile
 from collections.abc import Callable, Iterator
+from compression import zstd
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
 from urllib.parse import unquote, urlsplit
-
-from compression import zstd
 
 from peerdisco.client.errors import BadInput, as_bad_input
 from peerdisco.client.simulating import check_write

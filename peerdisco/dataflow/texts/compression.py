@@ -15,11 +15,10 @@ import sys
 import zipfile
 import zlib
 from collections.abc import Callable, Iterator
+from compression import zstd
 from contextlib import suppress
 from functools import partial
 from typing import IO, Any, BinaryIO, NamedTuple, NoReturn, Protocol, cast
-
-from compression import zstd
 
 from peerdisco.dataflow.errors import CorruptRecords, UnreadableKind
 from peerdisco.dataflow.texts.streams import (

@@ -17,10 +17,9 @@ import io
 import struct
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
+from compression import zstd
 from itertools import accumulate
 from typing import BinaryIO
-
-from compression import zstd
 
 from peerdisco.dataflow.errors import CorruptRecords
 from peerdisco.dataflow.texts.streams import BlockStream

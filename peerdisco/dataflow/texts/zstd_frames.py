@@ -6,9 +6,8 @@ A `.warc.zst` file may begin with a skippable frame that holds the dictionary of
 import io
 import struct
 from collections.abc import Iterator
-from typing import BinaryIO
-
 from compression import zstd
+from typing import BinaryIO
 
 from peerdisco.dataflow.errors import CorruptRecords, UnreadableKind
 

@@ -382,7 +382,7 @@ def substitute_parameter(node: Tree, source: Sql) -> Tree | None:
     value = sorted(value, key=repr) if isinstance(value, set | frozenset) else value
     try:
         return parse_tree(str(duckdb.ConstantExpression(value)))
-    except (duckdb.Error, BadQuery, TypeError):
+    except duckdb.Error, BadQuery, TypeError:
         raise BadQuery(
             f"cannot convert the parameter {name}={value!r:.100} to a SQL value"
         ) from None

@@ -10,13 +10,12 @@ import io
 import mmap
 import pickle
 from collections.abc import Callable, Iterator
+from compression.zstd import ZstdError
 from contextlib import nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from types import FunctionType
 from typing import Any
-
-from compression.zstd import ZstdError
 
 from peerdisco.dataflow.files import Files
 from peerdisco.items.blocks import BlockContent, Entry, ItemSetup

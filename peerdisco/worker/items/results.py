@@ -8,11 +8,10 @@ The format is described in `peerdisco/dataflow/values/item_results.py`, which re
 import copyreg
 import pickle
 import zlib
+from compression import zstd
 from contextlib import suppress
 from types import FunctionType, SimpleNamespace
 from typing import Any, BinaryIO
-
-from compression import zstd
 
 from peerdisco.dataflow.record_stream import (
     BATCH_BYTES_MAX,

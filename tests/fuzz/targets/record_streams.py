@@ -9,11 +9,10 @@ import pickle
 import struct
 import warnings
 import zlib
+from compression import zstd
 from contextlib import suppress
 from importlib.util import find_spec
 from itertools import islice
-
-from compression import zstd
 
 from peerdisco.dataflow import disco_stream, record_stream
 from peerdisco.dataflow.errors import CorruptRecords, UnsafeRecord

@@ -5,10 +5,10 @@ import pickle
 import struct
 import zlib
 from collections import OrderedDict
+from compression import zstd
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from compression import zstd
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -10,9 +10,9 @@ import tracemalloc
 import zipfile
 import zlib
 from collections.abc import Callable
+from compression import zstd
 
 import pytest
-from compression import zstd
 
 from peerdisco.dataflow.errors import CorruptRecords, UnreadableKind
 from peerdisco.dataflow.texts.compression import is_compressed, is_damage, open_decompressed

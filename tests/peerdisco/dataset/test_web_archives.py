@@ -9,11 +9,11 @@ import tracemalloc
 import warnings
 import zipfile
 import zlib
+from compression import zstd
 from datetime import UTC, datetime
 from itertools import accumulate
 
 import pytest
-from compression import zstd
 
 pytest.importorskip("duckdb")
 brotli = pytest.importorskip("brotli")

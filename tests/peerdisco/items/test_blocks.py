@@ -5,11 +5,11 @@ import itertools
 import random
 import weakref
 from collections import deque
+from compression.zstd import ZstdError
 from contextlib import suppress
 from functools import partial
 
 import pytest
-from compression.zstd import ZstdError
 
 from peerdisco.dataflow.record_stream import item_results
 from peerdisco.dataflow.records import read_records

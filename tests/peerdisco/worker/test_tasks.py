@@ -5,9 +5,9 @@ import gzip
 import lzma
 import tracemalloc
 from collections import Counter
+from compression import zstd
 
 import pytest
-from compression import zstd
 
 from peerdisco.dataflow import default_partition
 from peerdisco.dataflow.records import chain_reader

@@ -3,10 +3,10 @@
 import bz2
 import datetime as dt
 import lzma
+from compression import zstd
 from decimal import Decimal
 
 import pytest
-from compression import zstd
 
 from peerdisco import BadInput, Columns, Job
 from peerdisco.dataflow.errors import BadRecord

@@ -5,9 +5,9 @@ import gzip
 import io
 import lzma
 import random
+from compression import zstd
 
 import pytest
-from compression import zstd
 from hypothesis import given
 from hypothesis import strategies as st
 

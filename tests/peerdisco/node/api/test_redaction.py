@@ -8,13 +8,13 @@ import re
 import subprocess
 import sys
 import warnings
+from compression import zstd
 from contextlib import suppress
 from pathlib import Path
 from urllib.parse import quote
 
 import msgspec
 import pytest
-from compression import zstd
 
 import peerdisco
 from peerdisco import DDFS, Command, Job, PeerdiscoError, Refused, connect
