@@ -45,16 +45,10 @@ class CupyLike:
         return self.values
 
 
-@pytest.fixture(params=["stand-in for torch", "stand-in for cupy", "torch", "jax", "ml_dtypes"])
+@pytest.fixture(params=[TorchLike, CupyLike])
 def tensor(request):
-    if request.param.startswith("stand-in"):
-        return TorchLike if request.param.endswith("torch") else CupyLike
-    library = pytest.importorskip(request.param)
-    return {
-        "torch": lambda values: library.tensor(values, requires_grad=True).bfloat16(),
-        "jax": lambda values: library.numpy.array(values, "bfloat16"),
-        "ml_dtypes": lambda values: np.array(values, library.bfloat16),
-    }[request.param]
+    """`real_tensors.py` replaces these stand-ins with real libraries."""
+    return request.param
 
 
 @pytest.fixture

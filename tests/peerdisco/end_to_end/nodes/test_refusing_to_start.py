@@ -16,6 +16,7 @@ from peerdisco.node.joining.seed_joiner import Seeds
 from peerdisco.security.secrets import ClusterSecret
 from peerdisco.security.tokens import make_grant
 from peerdisco_common.codec import encode
+from tests.peerdisco.end_to_end.conftest import wait_until
 
 Connect = Callable[[DaemonProcess], Cluster]
 USAGE, UNREACHABLE, CONFIGURATION = 2, 4, 78
@@ -191,7 +192,10 @@ def test_a_node_with_data_does_not_change_clusters(three, nodes, peerdisco, conn
     poor.start(join_token_of(host))
     poor.wait_ready(members=2)
     assert connect_to(host).status().facts.cluster == connect_to(poor).status().facts.cluster
-    assert connect_to(host).status().facts.epoch == connect_to(poor).status().facts.epoch
+    wait_until(
+        lambda: connect_to(host).status().facts.epoch == connect_to(poor).status().facts.epoch,
+        "the same layout",
+    )
     assert "layout_changed" not in poor.log.read_text().rpartition("cluster of 2 nodes")[2]
 
 

@@ -1,1 +1,0 @@
-F=$( (git diff --name-only --diff-filter=d models...; git diff --name-only --diff-filter=d HEAD; git ls-files -o --exclude-standard) | grep '\.py$' | grep -v '^zz' | sort -u); .venv/bin/ruff format -q $F; .venv/bin/ruff check --fix -q $F --output-format concise; .venv/bin/ruff format -q $F
