@@ -152,7 +152,7 @@ embedded file_cache local_jobs request_parts reused_answers transport
 async_ddfs cluster ddfs filesystem indexes opening parallel resolve results schedules secrets
 storage tagging tokens webhook
 
-call_limits items job jobs local_files packages remembered submitting
+call_limits items job jobs local_files packages remembered remembered_keys submitting
 
 backup runs scheduled_programs
 """

@@ -16,7 +16,7 @@ from peerdisco.program.pickling import CLIENT_HINT
 from peerdisco.spec.calls.asynchrony import is_async
 from peerdisco.spec.calls.call_limits import CallLimits
 from peerdisco.spec.calls.call_options import CONCURRENCY, checked_limits
-from peerdisco.spec.calls.remembered import CODE, FILE, VERSION, Listing, encode_note, objection
+from peerdisco.spec.calls.remembered import FILE, VERSION, encode_note, objection
 from peerdisco.spec.job_options import BadOption, checked
 from peerdisco.spec.running_task import RUNNING
 
@@ -39,16 +39,21 @@ def limits_of(function: Any, options: Mapping[str, Any]) -> CallLimits | None:
     )
 
 
-def with_code(limits: CallLimits, function: Any, cluster: Cluster, files: object) -> CallLimits:
+def with_code(
+    limits: CallLimits, function: Any, cluster: Cluster, files: object, *, trusted: bool = False
+) -> CallLimits:
     """Return the call limits with a hash of the function's code added, for memoization.
 
     The hash also covers `files`. If results are not memoized, the limits are returned unchanged.
+    Outdated keys of the stored results are converted. `trusted` says whether the caller unpickles
+    its results with trust, and then applies to the stored arguments too.
 
     Raises BadJob if the function cannot be pickled, or may not use the results stored under its
     `remember` name.
     """
     if not limits.remember:
         return limits
+    from peerdisco.client.remembered_keys import listing_of, update_keys
     from peerdisco.program.fingerprint import LastingFingerprint, Unkeyable  # few jobs need it
     from peerdisco.program.named_files import file_hashes
 
@@ -74,7 +79,9 @@ def with_code(limits: CallLimits, function: Any, cluster: Cluster, files: object
         raise BadJob(problem)
     if not (stored.runs or cluster.ends_with_us):
         _warn_of_local_results(limits.remember)
-    return limits
+    if not stored.runs:
+        return limits
+    return replace(limits, needs_new_keys=update_keys(cluster, limits, stored, trusted=trusted))
 
 
 def _warn_of_local_results(name: str) -> None:
@@ -118,17 +125,3 @@ def spent_by(cluster: Cluster, job: str) -> dict[int, int]:
     with suppress(NotFound):  # resuming says so better
         return {calls.step: max(calls.spent, calls.made) for calls in cluster.job(job).calls}
     return {}
-
-
-def listing_of(cluster: Cluster, name: str) -> Listing:
-    """Return a `Listing` of the files that hold the memoized results for a `remember` name."""
-    if cluster.ends_with_us:
-        from peerdisco.host.storage.folder_memo_store import FolderMemoStore  # it needs asyncio
-
-        return FolderMemoStore(name).listing()
-    with suppress(NotFound):
-        tag = cluster.tag(name)
-        runs = tuple(urls[0] for urls in tag.urls if urls)
-        attributes = cluster.attributes(name)
-        return Listing(runs, attributes.get(CODE, ""), tag.version, attributes)
-    return Listing()

@@ -1,10 +1,10 @@
 """`Remembered`, which deletes selected memoized results and uploads local results to a cluster."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
-from peerdisco.client.call_limits import listing_of
 from peerdisco.client.errors import BadInput
+from peerdisco.client.remembered_keys import StoredResults, listing_of
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.dataflow.errors import TRUST_HINT, UnsafeRecord
 from peerdisco.dataflow.remembered import Pickled
@@ -12,9 +12,14 @@ from peerdisco.host.storage.folder_memo_store import FolderMemoStore, folder_of
 from peerdisco.spec.amounts import BadOption
 from peerdisco.spec.calls.call_limits import Result
 from peerdisco.spec.calls.call_options import checked_limits
-from peerdisco.spec.calls.remembered import CODE, EXTENSION, results_in, run_of
-from peerdisco_common.rest.file_names import file_url
-from peerdisco_common.urls import blob_id
+from peerdisco.spec.calls.remembered import (
+    CODE,
+    KEY_FORMAT,
+    KEYS,
+    OLD_KEY_FORMAT,
+    read_versions,
+    results_in,
+)
 
 
 class Remembered:
@@ -39,6 +44,7 @@ class Remembered:
         except BadOption as error:
             raise BadInput(str(error)) from None
         self._cluster = connect(peer)
+        self._stored = StoredResults(self._cluster, self._name)
         self._is_trusted = trusted or self._cluster.ends_with_us
 
     def forget(self, where: Callable[[Any, Any], object]) -> int:
@@ -58,21 +64,12 @@ class Remembered:
             raise BadInput(f"there are no remembered results with the name {self._name!r}")
         keys: set[bytes] = set()
         for run in listing.runs:
-            keys.update(result.key for result in self._read(run) if where(*self._load(result)))
+            keys.update(
+                result.key for result in self._stored.read(run) if where(*self._load(result))
+            )
         if not keys:
             return 0
-        entries = []
-        for run in listing.runs:
-            results = list(self._read(run))
-            kept = [result for result in results if result.key not in keys]
-            if len(kept) == len(results):
-                entries.append(run)
-            elif self._cluster.ends_with_us:
-                FolderMemoStore(self._name).replace(run, run_of(kept) if kept else b"")
-            elif kept:
-                entries.append(self._put(kept))
-        if not self._cluster.ends_with_us:
-            self._write_tag(entries, listing.version)
+        self._stored.rewrite(listing, dict.fromkeys(keys))
         return len(keys)
 
     def upload(self) -> int:
@@ -103,22 +100,19 @@ class Remembered:
             for key, value in {**local.notes, CODE: local.code}.items():
                 cluster.set_attribute(name, key, value)
             remote = listing_of(cluster, name)
-        keys = {result.key for run in remote.runs for result in self._read(run)}
+        elif read_versions(local)[KEYS] != KEY_FORMAT:
+            self._stored.write_versions(read_versions(remote) | {KEYS: OLD_KEY_FORMAT})
+            remote = listing_of(cluster, name)
+        keys = {result.key for run in remote.runs for result in self._stored.read(run)}
         count_before = len(keys)
         entries = list(remote.runs)
         for run in local.runs:
             results = results_in((folder_of(name) / run).read_bytes())
             if new := [result for result in results if result.key not in keys]:
                 keys.update(result.key for result in new)
-                entries.append(self._put(new))
-        self._write_tag(entries, remote.version)
+                entries.append(self._stored.put(new))
+        self._stored.write_tag(entries, remote.version)
         return len(keys) - count_before
-
-    def _read(self, run: str) -> Iterator[Result]:
-        if self._cluster.ends_with_us:
-            return results_in((folder_of(self._name) / run).read_bytes())
-        with self._cluster.open_blob(blob_id(run)) as blob:
-            return results_in(blob.read())
 
     def _load(self, result: Result) -> tuple[Any, Any]:
         def load(data: bytes) -> Any:
@@ -131,12 +125,3 @@ class Remembered:
             remedy = "use Remembered(..., trusted=True) if you trust every node of this cluster"
             raise UnsafeRecord(str(error).replace(TRUST_HINT, remedy)) from None
         return arguments[0] if len(arguments) == 1 else arguments, value
-
-    def _put(self, results: list[Result]) -> str:
-        return self._cluster.put_blob(run_of(results), tag=self._name).url
-
-    def _write_tag(self, runs: list[str], version: int) -> None:
-        entries = [
-            (run, file_url(blob_id(run), f"{blob_id(run)[3:15]}.{EXTENSION}", 0)) for run in runs
-        ]
-        self._cluster.replace(self._name, entries, if_version=version)

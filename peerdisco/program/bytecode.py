@@ -5,6 +5,7 @@ is released. For example, one instruction may load or store two variables.
 """
 
 import dis
+import re
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import pairwise, takewhile
@@ -21,6 +22,26 @@ _GLOBAL_OPCODES = frozenset(
 )
 _CONSTANT_OPCODES = ("LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT")
 _IMPORT = dis.opmap["IMPORT_NAME"]
+_PROLOGUE = ("MAKE_CELL", "COPY_FREE_VARS", "RETURN_GENERATOR", "POP_TOP", "EXTENDED_ARG")
+_RESUME_CACHE = re.findall(rb"(?s)..((?:\0\0)*)", (lambda: None).__code__.co_code)[0]
+_OWN_START = re.compile(
+    rb"(?s)(?:[%b].)*%b.%b[^\0]"
+    % (
+        re.escape(bytes(dis.opmap[name] for name in _PROLOGUE)),
+        re.escape(bytes([dis.opmap["RESUME"]])),
+        _RESUME_CACHE,
+    )
+)
+
+
+def is_own_bytecode(instructions: bytes) -> bool:
+    """Return True if this minor version of Python has compiled a code object's instructions.
+
+    Pickles do not say which Python wrote them. However, all code starts with `RESUME` after a short
+    prologue, and that instruction's number or length differs between 3.14, 3.15 and all earlier
+    versions. The tests of Python upgrades check this for each supported version.
+    """
+    return _OWN_START.match(instructions) is not None
 
 
 def walk_code(code: CodeType) -> Iterator[CodeType]:

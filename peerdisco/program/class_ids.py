@@ -27,8 +27,8 @@ from typing import Any
 from weakref import WeakSet
 
 from peerdisco.program import cloudpickle_internals as internals
-from peerdisco.program import submodules
 from peerdisco.program.bytecode import attributes_assigned
+from peerdisco.program.stored_code import CheckingUnpickler, ForeignCode, load_with_own_classes
 from peerdisco_common.local_paths import is_windows
 
 MARK = "n"
@@ -114,14 +114,20 @@ def _forget_earlier_classes(prefix: str, kind: type) -> None:
 
 
 def loads(data: bytes) -> Any:
-    """Unpickle `data` like `pickle.loads`, but reuse this process's classes where they match."""
+    """Unpickle `data` like `pickle.loads`, but reuse this process's classes where they match.
+
+    Raises ForeignCode if the data needs code that another Python has compiled.
+    """
     # `in` takes twice as long as `find` for short pickles.
     if data.find(_BY_VALUE) < 0 and not _CONVERTS_PATHS:
         return pickle.loads(data)  # noqa: S301 - the caller trusts it
-    return RecordUnpickler(data).load()
+    try:
+        return RecordUnpickler(data).load()
+    except ForeignCode:
+        return load_with_own_classes(data)
 
 
-class RecordUnpickler(submodules.Unpickler):
+class RecordUnpickler(CheckingUnpickler):
     """Unpickles records as instances of this run's classes, where the class ids match."""
 
     def __init__(self, data: bytes) -> None:

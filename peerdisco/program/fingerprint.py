@@ -88,6 +88,8 @@ _IGNORED_MODULE_ATTRIBUTES = LOCATIONS | {
     *("__builtins__", "__cached__", "__loader__", "__spec__", "__warningregistry__"),
     *("__annotations__", "__annotate__", "__conditional_annotations__"),
 }
+_CACHED_HINTS = "_with_cache.<locals>.cached"
+"""The function in which `type_pickling.py` sends deferred hints together with their values."""
 _PER_PROCESS = "peerdisco.program.per_process"
 _DISPATCH = frozenset({"register", "dispatch", "registry", "_clear_cache"})
 """The attributes that `singledispatch` adds to a function."""
@@ -525,6 +527,10 @@ def _hints(definition: Any) -> Any:
     annotate, stored = annotate_of(definition), stored_hints(definition)
     if annotate is None:
         return stored or {}
+    if (
+        getattr(annotate, "__qualname__", "") == _CACHED_HINTS
+    ):  # They were evaluated, and then sent.
+        annotate, stored = (cell.cell_contents for cell in annotate.__closure__)
     with suppress(Exception):  # If the program has evaluated them, it may have edited the result.
         if stored is None or stored == (fresh := annotate(1)):
             return annotate

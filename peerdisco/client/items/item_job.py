@@ -234,9 +234,8 @@ class ItemJob:
                 "max_cores": min(concurrency, values.get("max_cores", concurrency)),
             }
             limits = replace(limits, implies_max_cores="max_cores" not in values)
-        limits = with_code(
-            limits, function, cluster, with_env(values.get("required_files"), values.get("env"))
-        )
+        files = with_env(values.get("required_files"), values.get("env"))
+        limits = with_code(limits, function, cluster, files, trusted=True)
         return replace(limits, spent=spent_by(cluster, resume).get(0, 0)) if resume else limits
 
     @classmethod

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Itera
 from concurrent.futures import Future
 from contextlib import closing, contextmanager, suppress
 from functools import partial
-from typing import Any, NoReturn, SupportsIndex, overload
+from typing import Any, Literal, NoReturn, SupportsIndex, overload
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import (
@@ -73,7 +73,7 @@ def map[T](  # noqa: A001 - it stands for the builtin
     rate: str | None = None,
     remember: str | None = None,
     max_calls: int | None = None,
-    accept_remembered: bool = False,
+    accept_remembered: bool | Literal["pay_again"] = False,
     wait_for_remembered: bool = True,
     batch_size: int | None = None,
     max_failures: int | None = None,
@@ -105,6 +105,7 @@ def map[T](  # noqa: A001 - it stands for the builtin
         max_calls: The maximum number of calls, including those of a resumed map. The job fails
             instead of exceeding this number.
         accept_remembered: Whether to use memoized results even though the function has changed.
+            `"pay_again"` also allows calls whose results an upgrade may have made unfindable.
         wait_for_remembered: Whether to wait for running jobs with the same `remember` name first.
         batch_size: If set, the function receives a list of up to this many items from each
             iterable, and must return a list of the same length. Limits count each batch as one

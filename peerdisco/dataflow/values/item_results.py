@@ -20,8 +20,9 @@ from peerdisco.dataflow.errors import TRUST_HINT, CorruptRecords, UnsafeRecord
 from peerdisco.dataflow.values.exceptions import exception_in
 from peerdisco.dataflow.values.trust import loads_untrusted
 from peerdisco.errors import PeerdiscoError
-from peerdisco.program import class_ids, submodules
+from peerdisco.program import class_ids
 from peerdisco.program import cloudpickle_internals as internals
+from peerdisco.program.stored_code import CheckingUnpickler
 from peerdisco_common.terminal import escape_text
 
 Raised = tuple[str, str, bytes, bytes]
@@ -190,7 +191,7 @@ class _ResultUnpickler(class_ids.RecordUnpickler):
         return super().find_class(module, name)
 
 
-class _ClassUnpickler(submodules.Unpickler):
+class _ClassUnpickler(CheckingUnpickler):
     """Unpickles a class definition without modifying classes that are already loaded.
 
     By default, cloudpickle would replace their methods.

@@ -20,8 +20,8 @@ from typing import Any
 
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords, UnsafeRecord
 from peerdisco.dataflow.values.constructors import CALL_ONLY, SAFE_CLASSES, known_name
-from peerdisco.program import class_ids, submodules
-from peerdisco_common.local_paths import is_windows
+from peerdisco.program import class_ids
+from peerdisco.program.stored_code import CheckingUnpickler
 
 
 def loads_trusted(data: bytes) -> object:
@@ -53,8 +53,7 @@ def unpickler(
 
     The options are those of `pickle.Unpickler` for strings of Python 2.
     """
-    trusting = submodules.Unpickler if is_windows() else pickle.Unpickler  # It converts paths.
-    loader: Any = (trusting if trusted else _Unpickler)(file, **options)
+    loader: Any = (CheckingUnpickler if trusted else _Unpickler)(file, **options)
     failure = BadRecord if trusted else CorruptRecords
 
     def load() -> object:

@@ -75,7 +75,11 @@ class FolderMemoStore:
         await asyncio.to_thread(self._write, CODE_FILE, code.encode())
 
     async def note(self, key: str, text: str) -> None:
-        await asyncio.to_thread(self._write, _note_file(key), text.encode())
+        await asyncio.to_thread(self.write_note, key, text)
+
+    def write_note(self, key: str, text: str) -> None:
+        """Store a metadata entry, as `note` does. This call blocks."""
+        self._write(_note_file(key), text.encode())
 
     async def put(self, run: bytes) -> str:
         name = _run_file(run)

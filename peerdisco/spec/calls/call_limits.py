@@ -53,6 +53,8 @@ class CallLimits(Message, frozen=True, array_like=True):
         waits: Whether the job waits for earlier jobs with the same `remember`.
         parent: The job whose task has submitted this one, if any.
         description: The function's files and libraries, as a note of `spec/calls/remembered.py`.
+        pays_again: Whether calls may start although their results may be stored under old keys.
+        needs_new_keys: Whether the stored keys have a format that nodes of 0.11.0 do not compute.
     """
 
     step: int = 0
@@ -71,6 +73,8 @@ class CallLimits(Message, frozen=True, array_like=True):
     waits: bool = True
     parent: str = ""
     description: str = ""
+    pays_again: bool = False
+    needs_new_keys: bool = False
 
 
 class Tally(Message, frozen=True, array_like=True):
@@ -152,7 +156,7 @@ class CallRequest(Message, frozen=True, array_like=True, tag="calls"):
         server_message: The status and the message of a recent throttled response.
         warning: The reason why the user should see `server_message` immediately.
         success_age_s, working_hosts, suspects: See `worker/calls/suspects.py`.
-        versions: The versions of Python and of the libraries on which the keys may depend.
+        versions: The entries of the task's arguments for `remembered.VERSIONS_NOTE`.
         changed_files: Unused since 0.11.0, whose tasks refuse such results themselves.
     """
 

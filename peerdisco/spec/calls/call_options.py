@@ -21,6 +21,8 @@ CALL_OPTIONS = (
 )
 MAP_OPTIONS = ("batch_size", "max_failures")
 """Further options of `peerdisco.map`, which not every kind of function takes."""
+PAY_AGAIN = "pay_again"
+"""The value of `accept_remembered` that also allows calls whose old results cannot be found."""
 BATCH_SIZE_MAX = 100_000
 CONCURRENCY = 100
 """The default concurrency of an `async def` function."""
@@ -55,10 +57,11 @@ def checked_limits(given: Mapping[str, Any]) -> dict[str, Any]:
     if (tag := given.get("remember")) is not None:
         fields["remember"] = _parse_tag_name(tag)
     accepts = given.get("accept_remembered")
-    if accepts is not None and boolean("accept_remembered", accepts):
+    pays_again = isinstance(accepts, str) and accepts == PAY_AGAIN
+    if pays_again or (accepts is not None and boolean("accept_remembered", accepts)):
         if tag is None:
             raise BadOption("accept_remembered has no effect without remember=NAME: pass that too")
-        fields["accepts_old"] = True
+        fields |= {"accepts_old": True, "pays_again": pays_again}
     waits = given.get("wait_for_remembered")
     if waits is not None and not boolean("wait_for_remembered", waits):
         if tag is None:

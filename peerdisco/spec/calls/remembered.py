@@ -32,6 +32,17 @@ FUNCTION_NOTE = "remembered:function"
 """The attribute with the hashes of the function's files, and the versions of its libraries."""
 VERSIONS_NOTE = "remembered:versions"
 """The attribute with the versions of Python and of the libraries that have made the keys."""
+KEYS = "the key format"
+"""The entry of `VERSIONS_NOTE` that says how paths and the user's own objects were hashed.
+
+It is missing or `OLD_KEY_FORMAT` in results of 0.11.0 and earlier. It is `UNCONVERTED` if a client
+has tried to convert these, and some results still have their old keys.
+"""
+KEY_FORMAT, OLD_KEY_FORMAT, UNCONVERTED = "2", "1", "1 (partly converted)"
+CLASS = "class "
+"""The prefix of an entry of `VERSIONS_NOTE` with the hash of a class among the arguments."""
+SEPARATOR = " or "
+"""The separator between the versions of a library, if the keys are valid for several versions."""
 NOTES = (FUNCTION_NOTE, VERSIONS_NOTE)
 NOTE_BYTES_MAX = 4000
 FILE, VERSION = "file:", "version:"
@@ -121,6 +132,17 @@ def _changes(old: Mapping[str, str], new: Mapping[str, str]) -> list[str]:
         for key, value in new.items()
         if key.startswith(VERSION) and old.get(key, value) != value
     ]
+
+
+def read_versions(listing: Listing) -> dict[str, str]:
+    """Return the entries of `VERSIONS_NOTE`, with those that earlier releases did not record."""
+    unrecorded = {} if FUNCTION_NOTE in listing.notes else {"Python": "an unknown version"}
+    return {KEYS: OLD_KEY_FORMAT} | unrecorded | decode_note(listing.notes.get(VERSIONS_NOTE))
+
+
+def describe_entry(name: str) -> str:
+    """Return the name of an entry of `VERSIONS_NOTE` without the hash that a class's entry has."""
+    return name.rpartition(" ")[0] if name.startswith(CLASS) else name
 
 
 def encode_note(entries: Mapping[str, str]) -> str:

@@ -137,7 +137,7 @@ class Callee:
             call.size += estimate_size(arguments)
             call.hosts = hosts_in(arguments)
             if self.remembers:
-                call.key, call.versions, call.files = identify(arguments)
+                call.key, call.versions, call.files, _ = identify(arguments)
         except Exception as error:
             add_note(error, "The arguments cannot be compared with those of remembered results.")
             call.error = error

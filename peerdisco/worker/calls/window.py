@@ -11,6 +11,7 @@ from itertools import islice
 
 from peerdisco.dataflow.remembered import Pickled
 from peerdisco.spec.calls.call_limits import CallGrant, CallLimits, Claim, Tally
+from peerdisco.spec.calls.remembered import describe_entry
 from peerdisco.worker.calls.call import Call
 from peerdisco.worker.failure import add_note
 from peerdisco.worker.loading import BadFunctions
@@ -87,7 +88,13 @@ class Window:
 
     def add(self, call: Call) -> None:
         self._items.append(call)
-        self.versions |= call.versions
+        for name, version in call.versions.items():
+            if self.versions.setdefault(name, version) != version:
+                call.key, call.is_done = b"", True
+                call.error = BadFunctions(
+                    f"the arguments use two classes that are both the {describe_entry(name)} and "
+                    "differ only in their code, so `remember` cannot tell them apart. Rename one"
+                )
         first = self._first_of.setdefault(call.key, call) if call.key else call
         if first is call and not call.is_done:
             (self._unclaimed if call.key else self.ready).append(call)

@@ -668,6 +668,7 @@ class Coordinator:
             suspected=members.suspected(),
             select_usable=members.select_usable,
             hung=members.hung(),
+            keeps_results=core.draft.keeps_results,
         )
         self._eligibility_expires_at = now + self._config.offer_interval_s
 

@@ -92,7 +92,7 @@ class RememberedResults:
         self.is_loaded = asyncio.Event()
 
     def claim(
-        self, task: Hashable, request: CallRequest, *, may_call: bool
+        self, task: Hashable, request: CallRequest, *, may_call: bool, has_new_keys: bool = True
     ) -> tuple[bytes, list[Place]]:
         """Decide how a task obtains the result for each requested memoization key.
 
@@ -118,7 +118,9 @@ class RememberedResults:
                 places.append(place)
                 size += place.size
                 claims.append(Claim.KNOWN)
-        problem = self._provenance.check(request, pays=Claim.CALL in claims)
+        problem = self._provenance.check(
+            request, pays=Claim.CALL in claims, has_new_keys=has_new_keys
+        )
         if problem:
             raise Unusable(problem)
         return bytes(claims), places
@@ -229,6 +231,13 @@ class RememberedResults:
                 return True
             await self._reload_listing()
         raise TimeoutError("other jobs keep changing the tag of remembered results")
+
+    async def record_classes(self) -> None:
+        """Save the hashes of newly seen classes, even if the job stores no further results."""
+        if self._listing.runs and self._provenance.unwritten():
+            async with self._changing:
+                with suppress(Denied):
+                    await self._write_notes()
 
     async def _write_notes(self) -> None:
         notes = self._provenance.unwritten()

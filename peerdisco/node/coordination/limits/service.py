@@ -29,6 +29,7 @@ from peerdisco.spec.calls.call_limits import (
     Claim,
 )
 from peerdisco.spec.messages.task_messages import ErrorKind, TaskError
+from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.background import each, set_within
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_dht import Denied, OverQuota
@@ -172,9 +173,12 @@ class CallService:
             return grant, now
         task = (request.step, attempt)
         is_open = now >= gate.opens_at
-        claims, places = results.claim(task, request, may_call=is_open)
+        has_new_keys = supports(self._core.draft.wire, Feature.PORTABLE_KEYS)
+        claims, places = results.claim(task, request, may_call=is_open, has_new_keys=has_new_keys)
         grant = gate.grant(attempt, request, claims.count(Claim.CALL), now)
         await self._reserve(gate)
+        if request.is_last:
+            await results.record_classes()
         repeated = tuple(
             position
             for position, key in enumerate(request.keys)

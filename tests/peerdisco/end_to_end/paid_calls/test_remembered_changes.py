@@ -1,10 +1,14 @@
 """What a job says when its function, its files or its libraries have changed."""
 
+import dataclasses
+import json
+from pathlib import Path
+
 import pytest
 
 import peerdisco as pd
 from peerdisco.program.fingerprint import LastingFingerprint
-from peerdisco.spec.calls.remembered import VERSIONS_NOTE
+from peerdisco.spec.calls.remembered import KEYS, VERSIONS_NOTE
 
 pytestmark = pytest.mark.ci
 
@@ -69,3 +73,77 @@ def test_the_statistics_of_a_retry_decorator_are_no_change():
     before = LastingFingerprint(ask).digest
     ask.statistics["start_time"] = 1.5
     assert before == LastingFingerprint(ask).digest
+
+
+def count_calls(function, items, **options):
+    results = pd.map(function, items, **options)
+    list(results)
+    return results.job.status().calls[0].made
+
+
+def record_version(options, name, version):
+    cluster, tag = options["peer"], options["remember"]
+    note = json.loads(cluster.attributes(tag)[VERSIONS_NOTE])
+    cluster.set_attribute(tag, VERSIONS_NOTE, json.dumps(note | {name: version}))
+
+
+def test_equal_paths_are_paid_once_however_they_were_joined(options):
+    assert count_calls(str, [Path("a") / "b", {Path("a", "c")}], **options) == 2
+    assert count_calls(str, [Path("a/b"), Path("a//b/."), {Path("a/c")}], **options) == 0
+
+
+def test_accepting_a_function_does_not_pay_for_keys_that_cannot_be_converted(options):
+    def ask(arguments):
+        return len(arguments)
+
+    stored, too_large, new = [Path("a")], [Path("b"), bytes(2 << 20)], [Path("c")]
+    assert count_calls(ask, [stored, too_large], **options) == 2
+    record_version(options, "Python", "3.9")
+    assert count_calls(ask, [stored, "plain"], accept_remembered=True, **options) == 1
+    refused = pd.map(ask, [new], accept_remembered=True, **options)
+    with pytest.raises(pd.JobError, match="accept_remembered='pay_again'"):
+        list(refused)
+    assert refused.job.status().calls[0].made == 0
+    assert count_calls(ask, [stored, new], accept_remembered="pay_again", **options) == 1
+    assert count_calls(ask, [new, [Path("d")]], **options) == 1
+
+
+def define_question(is_polite):
+    @dataclasses.dataclass
+    class Question:
+        text: str
+
+        if is_polite:
+
+            def prompt(self):
+                return f"{self.text}, please"
+
+        else:
+
+            def prompt(self):
+                return self.text
+
+    return Question
+
+
+def test_an_edited_class_of_the_arguments_is_refused_until_it_is_accepted(options):
+    def ask(question):
+        return question.prompt()
+
+    polite, curt = define_question(is_polite=True), define_question(is_polite=False)
+    assert count_calls(ask, [polite("a")], **options) == 1
+    assert KEYS in options["peer"].attributes(options["remember"])[VERSIONS_NOTE]
+    with pytest.raises(pd.JobError, match="current version of the class Question"):
+        list(pd.map(ask, [curt("a")], **options))
+    assert list(pd.map(ask, [curt("a")], accept_remembered=True, **options)) == ["a, please"]
+    assert list(pd.map(ask, [curt("a"), curt("b")], **options)) == ["a, please", "b"]
+
+
+def test_classes_of_one_factory_are_different_arguments(options):
+    def define(number):
+        class Scale:
+            factor = number
+
+        return Scale
+
+    assert list(pd.map(lambda scale: scale.factor, [define(2)(), define(3)()], **options)) == [2, 3]

@@ -3,6 +3,7 @@
 import asyncio
 from collections import Counter
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -203,3 +204,43 @@ async def test_temporary_results_are_made_anew_when_their_node_stays_away(world,
     await asyncio.sleep(world.config.holder_missing_s / 2)
     assert RESTARTED in messages(await world.nodes["n0"].jobs.status("job@1"))
     assert {f"word of {WIRE}": TASKS} == await temporary_results(world)
+
+
+async def stop_the_last_node_of_the_old_python(world, pack):
+    """It has temporary results; their URL and its files."""
+    world.config = replace(world.config, holder_missing_s=20 * world.config.unseen_grace_s)
+    world.pythons = {"n0": "3.99", "n1": "3.99"}
+    await world.start_storage()
+    await start(world, WIRE)
+    await world.nodes["n2"].jobs.submit(pack(inputs=INPUTS, temporary=True))
+    (url,), *_ = (await world.ended("n0", "job@1")).results
+    segments = world.nodes["n2"].execution.segments
+    await world.crash("n2")
+    world.pythons["n2"] = "3.99"
+    await asyncio.sleep(world.config.holder_missing_s * 0.8)
+    return url, segments
+
+
+@pytest.mark.ci
+async def test_temporary_results_wait_for_their_node_while_its_python_changes(world, pack):
+    url, segments = await stop_the_last_node_of_the_old_python(world, pack)
+    outputs = world.nodes["n0"].outputs
+    place = await outputs.locate(url)
+    await outputs.report(url, place, is_gone=False)
+    await return_upgraded(world, segments)
+    assert await outputs.locate(url) == place
+    assert {f"word of {WIRE}": TASKS} == await temporary_results(world)
+
+
+@pytest.mark.parametrize("returns", [True, False])
+async def test_lost_temporary_results_of_another_python_fail_without_a_retry(world, pack, returns):
+    url, _ = await stop_the_last_node_of_the_old_python(world, pack)
+    outputs = world.nodes["n0"].outputs
+    if returns:
+        await return_upgraded(world, {})
+        read = partial(outputs.report, url, await outputs.locate(url), is_gone=True)
+    else:
+        await asyncio.sleep(world.config.holder_missing_s / 2)
+        read = partial(outputs.locate, url)
+    with pytest.raises(LookupError, match=r"must be computed again, which needs Python 3\.11"):
+        await read()
