@@ -186,7 +186,8 @@ class DependencyScanner:
         if is_stateless:
             annotate = annotate_of(function)
             named = detach(annotate).__globals__ if is_deferred(annotate) else None
-            hashed = function, function.__doc__, annotate or stored_hints(function), named
+            hints = annotate or stored_hints(function), named, function.__type_params__
+            hashed = function, function.__doc__, hints
         self._versions = {}
         version = self._version(hashed, None)
         self._queue = []  # The function's globals are not part of its identity.

@@ -9,6 +9,7 @@ from compression import zstd
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+import zstandard
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -72,7 +73,7 @@ def test_a_compressed_text_is_read_from_beginning_to_end_and_from_anywhere(frame
 @pytest.mark.quick
 def test_every_zstd_tool_decompresses_a_compressed_text():
     data = compressed(b"one\n" * 1000, b"two\n")
-    reader = zstd.ZstdFile(io.BytesIO(data))
+    reader = zstandard.ZstdDecompressor().stream_reader(io.BytesIO(data), read_across_frames=True)
     assert reader.read() == b"one\n" * 1000 + b"two\n"
 
 

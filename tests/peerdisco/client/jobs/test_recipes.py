@@ -151,6 +151,10 @@ MAP_CHANGES = {
         class A(abc.ABC): pass
         A.register([0, int, str][$]), A.register(bytes), A.register(list)
         def map(line, params): yield line, isinstance(line, A)""",
+    "deferred hint": "N = $\nclass A:\n b: typing.Literal[N]\n" + USES + "typing.get_type_hints(A)",
+    "edited hint": "def f(x: int): ...\nf.__annotations__['x'] = $\n" + USES + "f.__annotations__",
+    "alias": "N = $\ntype A = typing.Literal[N]\n" + USES + "A.__value__",
+    "bound": "def f[T: typing.Literal[$]](): ...\n" + USES + "f.__type_params__[0].__bound__",
     "hinted class": "class B:\n n = $\nclass A:\n b: 'B'\n" + USES + "typing.get_type_hints(A)",
     "subclass": "class A: pass\nclass B(A):\n n = $\n" + USES + "A.__subclasses__()[0].n",
     "schema with an address, as pydantic makes it": "class A: pass\nA.__pydantic_core_schema__ = "

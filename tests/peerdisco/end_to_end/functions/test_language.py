@@ -24,6 +24,10 @@ INTERFACES = (
     "call",
     "rows",
 )
+DRIVER_NEEDS = (
+    *("PROBES", "MARKERS", "PAGE", "Cell", "Describer", "Line", "Made", "Order", "Point", "Shelf"),
+    *("Visit", "describe", "describe_row", "echo", "find_marker", "map_probe"),
+)
 
 
 def write_program(folder, place="script"):
@@ -37,7 +41,7 @@ def write_program(folder, place="script"):
     (folder / "lazy_hint.py").write_text("class Unused: ...\n")
     if place == "module":
         (folder / "constructs.py").write_text(source)
-        source = "from constructs import *\n"
+        source = f"from constructs import {', '.join(DRIVER_NEEDS)}\n"
     (folder / "program.py").write_text(source + (SAMPLES / "driver.txt").read_text())
 
 
