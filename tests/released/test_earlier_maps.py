@@ -11,8 +11,12 @@ PROGRAM = """
 import dataclasses, json, sys
 import peerdisco
 
-@dataclasses.dataclass
 class Point:
+    def __init__(self, x):
+        self.x = x
+
+@dataclasses.dataclass
+class Hinted:
     x: int
 
 def adder(step):
@@ -26,7 +30,7 @@ def label(item):
 word, peer, *earlier = sys.argv[1:]
 rows, medium = [[number] for number in range(20_000)], list(range(8000))
 items = [1, "text", {"a": {1, 2}}, Point(1), adder(2), bytes(1 << 20), (rows, rows[3])]
-items += [(medium, number) for number in range(3)] + ["fails"]
+items += [(medium, number) for number in range(3)] + [Hinted(1), "fails"]
 if not earlier:
     made = peerdisco.map(label, items, peer=peer, return_exceptions=True)
     assert list(made)[0] == word
@@ -54,4 +58,5 @@ def test_a_map_of_the_last_release_is_read_and_resumed(source_of, tmp_path):
     finally:
         node.stop()
     assert read == ["old"] * 3
-    assert resumed == ["new", "new", *["old"] * 10]
+    # Earlier releases built a data class wrongly in a task, so `Hinted` counts as changed.
+    assert resumed == ["new", "new", "new", *["old"] * 10]
