@@ -330,6 +330,7 @@ class Fingerprint(ValueHash):
             if self._with_code:
                 self.modules.add(str(function.__globals__.get("__name__")))
                 yield from (function.__name__, function.__doc__, _hints(function))
+                yield from function.__type_params__
                 yield from (self._attributes(function), function.__code__)
                 yield from self._global_parts(function)
                 yield from self._import_parts(function)
@@ -431,7 +432,9 @@ class Fingerprint(ValueHash):
             state[SCHEMA] = without_addresses(state[SCHEMA], self._schema_numbers)
         if "_abc_impl" in state:  # its virtual subclasses
             state["_abc_impl"] = set(state["_abc_impl"])
-        if dataclasses.is_dataclass(kind) and str(kind.__doc__).startswith(f"{kind.__name__}("):
+        doc = vars(kind).get("__doc__")  # On Python 3.15, `kind.__doc__` would evaluate the hints.
+        is_generated = not isinstance(doc, str) or doc.startswith(f"{kind.__name__}(")
+        if dataclasses.is_dataclass(kind) and is_generated:
             # The generated docstring has the `repr` of the defaults, which may contain addresses.
             state.pop("__doc__", None)
         holder = self._spare.holder
