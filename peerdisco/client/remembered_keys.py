@@ -5,6 +5,7 @@ Python or library. The new versions are recorded only if that succeeds for every
 the coordinator refuses to pay for an argument that is not found (`limits/provenance.py`).
 """
 
+import gc
 import sys
 from collections import Counter
 from collections.abc import Iterator, Mapping
@@ -20,7 +21,8 @@ from peerdisco.dataflow.remembered import Pickled
 from peerdisco.host.storage.folder_memo_store import FolderMemoStore, folder_of
 from peerdisco.jobpack import PYTHON
 from peerdisco.program.class_ids import NAME_CHARACTERS
-from peerdisco.program.modules import own_modules_by_value
+from peerdisco.program.modules import own_modules_by_value, own_names
+from peerdisco.program.pickling import is_picklable
 from peerdisco.spec.calls.call_limits import CallLimits, Result
 from peerdisco.spec.calls.remembered import (
     CLASS,
@@ -152,6 +154,7 @@ def _convert(
     limits: CallLimits,
     trusted: bool,
 ) -> None:
+    _register_inner_classes()
     is_old_format = recorded[KEYS] != KEY_FORMAT
     moved: dict[bytes, Identity] = {}
     versions = {KEYS: KEY_FORMAT}
@@ -189,10 +192,24 @@ def _convert(
     stored.write_versions(recorded)
 
 
+def _register_inner_classes() -> None:
+    """Pickle the program's nested and local classes, because only then can a loader find them."""
+    own = own_names()
+    for kind in gc.get_objects():
+        if (
+            issubclass(type(kind), type)
+            and "." in kind.__qualname__
+            and str(kind.__module__) in own
+        ):
+            is_picklable(kind)
+
+
 def _identify_again(result: Result, trusted: bool) -> Identity | None:
     """Compute a stored result's key as a task would now, or return None if that is impossible."""
     with suppress(Exception):  # The arguments may be missing, and the user's classes may raise.
         pickled = Pickled.decoded(result.arguments, trusted=trusted)
+        # Only this program's classes, and not stored definitions, show what tasks will receive.
+        pickled = pickled._replace(classes=dict.fromkeys(pickled.classes, b""))
         identity = identify(pickled.loaded(trusted=trusted), reads_files=False)
         # Classes are loaded by their names, which may meanwhile belong to other classes.
         has_same_classes = _list_classes(identity) == {

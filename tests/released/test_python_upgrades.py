@@ -203,6 +203,10 @@ class Colour(enum.Enum):
     RED = 1
 
 class Plain:
+    @dataclasses.dataclass
+    class Inner:
+        number: int
+
     def __init__(self, text):
         self.text = text
 
@@ -213,6 +217,7 @@ def ask(argument):
 
 ARGUMENTS = [
     Question("a"), Question("b", pathlib.Path("a") / "b"), Slotted(1), Point(1), Colour.RED,
+    Plain.Inner(1),
     Plain("a"), pathlib.PurePosixPath("a") / "b/c", frozenset({Question("c"), Question("d")}),
     datetime.datetime(2027, 1, 1, tzinfo=datetime.UTC), decimal.Decimal("1.5"), uuid.UUID(int=1),
     fractions.Fraction(1, 3), collections.OrderedDict(a=1), "plain", Question,
@@ -237,7 +242,7 @@ def test_remembered_results_are_found_and_only_new_arguments_are_paid(
     Path("ask.py").write_text(ASK + MAP)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     node = new_node().run(old) if place == "cluster" else None
-    assert "paid 15" in old.run("ask.py")
+    assert "paid 16" in old.run("ask.py")
     if node:
         node.run(new)
     assert "accept_remembered=True" in new.run("ask.py", check=False)
@@ -254,7 +259,7 @@ def test_the_last_release_has_keys_that_are_converted_on_the_same_python(
     old = Installation(new.minor, source_of(LAST), tmp_path / "old")
     Path("ask.py").write_text(ASK + MAP)
     node = new_node().run(old)
-    assert "paid 15" in old.run("ask.py")
+    assert "paid 16" in old.run("ask.py")
     assert "paid 0" in new.run("ask.py", "accept")
     node.run(new)
     for installation in (old, new):

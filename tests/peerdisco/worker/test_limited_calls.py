@@ -120,6 +120,24 @@ def test_keys_stay_the_same_in_every_release():
 
 
 @pytest.mark.quick
+def test_keys_of_paths_and_instances_are_the_same_on_every_python():
+    program = """
+import dataclasses, pathlib
+from peerdisco.worker.calls.keys import identify
+@dataclasses.dataclass
+class Question:
+    text: str
+for argument in (pathlib.PurePosixPath("a") / "b/c", Question("a")):
+    print(identify((argument,)).key.hex())
+"""
+    printed = subprocess.check_output([sys.executable, "-c", program], text=True)
+    assert printed.split() == [
+        "7f7b1c162c9ba13c616f8ce9ad502d91",
+        "beb58c3ed67829359adccf1ae1a47587",
+    ]
+
+
+@pytest.mark.quick
 def test_keys_distinguish_same_named_classes_and_ignore_identity_of_equal_values():
     def question(text):
         class Question:
@@ -148,7 +166,6 @@ def test_arrays_and_functions_count_by_their_content():
     assert key_of((zeros,)) == key_of((zeros.copy(),))
 
 
-@pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="this machine has another byte code")
 def test_the_hash_of_code_stays_the_same_in_every_release():
     program = """
 import peerdisco
@@ -161,5 +178,6 @@ class Ask:
         return PROMPT.format(text)
 print(LastingFingerprint((peerdisco.per_process(Ask), None)).digest[:16].hex())
 """
-    expected = b"5e0d56d9e7ba67396f65592ef9f5121d\n"
-    assert expected == subprocess.check_output([sys.executable, "-c", program])
+    expected = {14: "9950ac4f64bc939ad3fcdad3b51b85f6", 15: "631438ba92297ad8e337882cecd0063b"}
+    printed = subprocess.check_output([sys.executable, "-c", program], text=True)
+    assert expected[sys.version_info.minor] == printed.strip()
