@@ -14,12 +14,13 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.errors import NotFound, Refused
+from peerdisco.client.errors import BadJob, NotFound, Refused
 from peerdisco.client.jobs.progress import show_step
 from peerdisco.client.transport.forking import PICKLING
 from peerdisco.dataflow.remembered import Pickled
 from peerdisco.host.storage.folder_memo_store import FolderMemoStore, folder_of
 from peerdisco.jobpack import PYTHON
+from peerdisco.program import cloudpickle_internals as internals
 from peerdisco.program.class_ids import NAME_CHARACTERS
 from peerdisco.program.modules import own_modules_by_value, own_names
 from peerdisco.program.pickling import is_picklable
@@ -40,7 +41,7 @@ from peerdisco.spec.calls.remembered import (
     results_in,
     run_of,
 )
-from peerdisco.spec.wire_versions import Feature, supports
+from peerdisco.spec.wire_versions import OLDEST_RELEASE, Feature, supports
 from peerdisco.worker.calls.keys import Identity, identify
 from peerdisco_common.rest.file_names import file_url
 from peerdisco_common.urls import blob_id
@@ -116,7 +117,8 @@ class StoredResults:
 def update_keys(cluster: Cluster, limits: CallLimits, listing: Listing, *, trusted: bool) -> bool:
     """Convert or verify the stored keys if an upgrade may have changed them.
 
-    Returns True if the job must run on nodes that compute keys of `KEY_FORMAT`.
+    Returns True if the job must run on nodes that compute keys of `KEY_FORMAT`. Raises BadJob if
+    the nodes are too old to find the results.
     """
     recorded = read_versions(listing)
     changed = {
@@ -126,12 +128,21 @@ def update_keys(cluster: Cluster, limits: CallLimits, listing: Listing, *, trust
     }
     if not (changed and (limits.accepts_old or recorded[KEYS] == OLD_KEY_FORMAT)):
         return recorded[KEYS] != OLD_KEY_FORMAT
+    stored = StoredResults(cluster, limits.remember)
     if recorded[KEYS] == OLD_KEY_FORMAT and "Python" not in changed and _has_old_nodes(cluster):
-        return False  # The job runs on those nodes, which still compute the old keys.
+        # The job runs on those nodes. Their keys depend on how the client's release pickles code.
+        results = (result for run in listing.runs for result in stored.read(run))
+        if "Python" in recorded and any(map(_may_contain_code, results)):
+            raise BadJob(
+                f"nodes of peerdisco {OLDEST_RELEASE} might not find the results in "
+                f"{limits.remember!r} for this program's arguments, and would pay for them again. "
+                f"Upgrade all nodes first, or submit the job with peerdisco {OLDEST_RELEASE}"
+            )
+        return False
     show_step(f"checking the keys in {limits.remember}")
     # If another job writes meanwhile, or this user may not, the coordinator's refusal remains.
     with suppress(Refused, FileNotFoundError), PICKLING, own_modules_by_value():
-        _convert(StoredResults(cluster, limits.remember), listing, recorded, limits, trusted)
+        _convert(stored, listing, recorded, limits, trusted)
     return True
 
 
@@ -145,6 +156,12 @@ def _has_old_nodes(cluster: Cluster) -> bool:
     return not (
         cluster.ends_with_us or supports(cluster.status().facts.wire, Feature.PORTABLE_KEYS)
     )
+
+
+def _may_contain_code(result: Result) -> bool:
+    if not result.arguments:  # They were too large to store.
+        return True
+    return internals.MODULE.encode() in Pickled.decoded(result.arguments, trusted=False).data
 
 
 def _convert(

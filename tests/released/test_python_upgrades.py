@@ -100,6 +100,24 @@ def test_a_schedule_runs_on_the_later_python_and_its_backup_restores(upgrade, ne
     assert report.read_text().split() == [old.minor, new.minor, new.minor]
 
 
+@pytest.mark.parametrize("upgrade", ["3.11-3.14"], indirect=True)
+def test_a_laptop_with_an_unsupported_python_keeps_its_schedule_but_cannot_send_functions(
+    upgrade, new_node, source_of, tmp_path
+):
+    laptop, new = upgrade
+    report = write_report_program()
+    node = new_node().run(Installation(new.minor, source_of(LAST), tmp_path / "old"))
+    laptop.command("schedule", "add", "nightly", "nightly.py", *NEVER)
+    laptop.command("schedule", "trigger", "nightly", "--wait")
+    node.run(new)
+    laptop.command("schedule", "trigger", "nightly", "--wait")
+    laptop.command("run", "nightly.py")
+    assert report.read_text().split() == [laptop.minor, new.minor, new.minor]
+    for packages in ("None", "['six']"):
+        program = f"import peerdisco; list(peerdisco.map(lambda n: n, [1], packages={packages}))"
+        assert "Submit it with Python 3.14 or later" in laptop.run("-c", program, check=False)
+
+
 def test_one_command_resolves_the_same_packages_for_the_later_python(upgrade, new_node):
     old, new = upgrade
     report = write_report_program("our_private_library, six, markupsafe")
@@ -260,7 +278,8 @@ def test_the_last_release_has_keys_that_are_converted_on_the_same_python(
     Path("ask.py").write_text(ASK + MAP)
     node = new_node().run(old)
     assert "paid 16" in old.run("ask.py")
-    assert "paid 0" in new.run("ask.py", "accept")
+    assert "Upgrade all nodes first" in new.run("ask.py", "accept", check=False)
+    assert "paid 0" in old.run("ask.py")
     node.run(new)
     for installation in (old, new):
         assert "accept_remembered=True" in installation.run("ask.py", check=False)

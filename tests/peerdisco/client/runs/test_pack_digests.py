@@ -4,6 +4,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from peerdisco.client.runs.run import pack_program
 from peerdisco.client.steps.pack_digests import hash_pack
 from peerdisco.messages import JobSpec, Recipe, Reuse, RunInfo
 from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
@@ -49,3 +50,13 @@ def test_a_restarted_run_finds_the_job_of_its_ready_made_pack(start, finish):
         """)
     )
     assert (run.status, run.attempts, len(run.jobs)) == (0, 2, 1), run.stderr
+
+
+def test_the_pack_of_a_run_contains_no_bytecode(cluster, tmp_path):
+    """Otherwise, a stored schedule could not run on a later Python."""
+    (program := tmp_path / "load.py").write_text("import helper")
+    (tmp_path / "helper.py").write_text("def load(): pass")
+    options = {"env": {"A": "1"}, "retries": 1, "timeout": 5}
+    pack, _ = pack_program(cluster, "load@1", program, ["now"], [], options)
+    assert b"def load" in pack
+    assert b"CodeType" not in pack
