@@ -7,11 +7,11 @@ from contextlib import suppress
 from functools import partial
 from itertools import chain
 
-from peerdisco import jobpack
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import NotFound, Unavailable
 from peerdisco.client.packages.relocking import Changes, Outcome, find_lock_problems, relock
 from peerdisco.deploy.target import TargetHost
+from peerdisco.jobpack import OLDEST_PYTHON, is_retired, parse
 from peerdisco_common.display import few
 from peerdisco_common.rest.messages import MemberState
 
@@ -44,8 +44,12 @@ class PythonChange:
 
     def move_schedules(self) -> list[Outcome]:
         """Resolve the schedules' packages for the new Python, once all nodes have left the old."""
-        pythons = {member.python for member in self._cluster.members() if member.slots}
-        if not self.old_pythons or pythons.intersection(self.old_pythons.values()):
+        pythons = self._cluster.status().facts.pythons
+        if any(python in self.old_pythons.values() or is_retired(python) for python in pythons):
+            return []
+        # An earlier command may have been interrupted, or may have found the nodes stopped.
+        find_stranded = partial(relock, self._cluster, None, OLDEST_PYTHON, is_trial=True)
+        if not self.old_pythons and not find_stranded(Changes()):
             return []
         return relock(self._cluster, None, None, Changes())
 
@@ -78,6 +82,6 @@ class PythonChange:
     def _find_python(self, job: str) -> str:
         if job not in self._job_pythons:
             with suppress(NotFound):  # The job has been purged meanwhile.
-                pack = jobpack.parse(self._cluster.job_pack(job), python=None)
+                pack = parse(self._cluster.job_pack(job), python=None)
                 self._job_pythons[job] = pack.spec.python
         return self._job_pythons.get(job, "")

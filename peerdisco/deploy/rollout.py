@@ -74,7 +74,7 @@ class Rollout:
         changed = [host for host in setup_of if host.needs_restart(setup_of[host])]
         self._run_in_parallel(lambda host: host.install(build_of[host], setup_of[host].build))
         if upgrade and changed:
-            self._check_python_change(changed)
+            self._check_python_change([*setup_of])
         for target in self._healthy():
             if target.cluster and target.is_running and target not in changed:
                 target.done("start", "runs already")
@@ -95,11 +95,8 @@ class Rollout:
         restarted = [host for host in changed if host not in new]
         self._run_one_by_one(lambda host: self._restart(host, setup_of[host]), restarted)
         self._finish(is_strict=bool(restarted))
-        for outcome in self._python_change.move_schedules() if self._python_change else ():
-            if outcome.problem:
-                restarted[-1].fail(outcome.describe())
-            else:
-                restarted[-1].done("join", outcome.describe())
+        if upgrade and self._healthy():
+            self._move_schedules(self._python_change or PythonChange(cluster, []))
 
     def remove(self, *, force: bool) -> None:
         """Drain and delete each host's node. With `force`, skip draining and keep the data."""
@@ -230,15 +227,24 @@ class Rollout:
             if target.cluster not in ("", cluster_id):
                 target.fail("its node belongs to another cluster: --remove it from that first")
 
-    def _check_python_change(self, changed: list[TargetHost]) -> None:
+    def _check_python_change(self, hosts: list[TargetHost]) -> None:
         """Stop before the first restart unless all hosts and schedules can use the new Python."""
-        self._python_change = change = PythonChange(self._reach_cluster(), changed)
+        self._python_change = change = PythonChange(self._reach_cluster(), hosts)
         if not change.old_pythons:
             return
         failed = [f"{host.host} has failed; see above" for host in self._targets if host.has_failed]
         if problems := failed or change.list_schedule_problems():
             heading = "no node was upgraded, because the upgrade changes their Python version:"
             raise PeerdiscoError("\n".join([heading, *problems]))
+
+    def _move_schedules(self, change: PythonChange) -> None:
+        last = self._healthy()[-1]
+        outcomes = change.move_schedules()
+        for outcome in outcomes:
+            if not outcome.problem:
+                last.done("join", outcome.describe())
+        if problems := [outcome.describe() for outcome in outcomes if outcome.problem]:
+            raise PeerdiscoError("\n".join(problems))
 
     def _restart(self, target: TargetHost, setup: NodeSetup) -> None:
         self._wait([target], "start", lambda: self._why_unsafe([]), CALM_POLLS)

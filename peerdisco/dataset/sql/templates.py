@@ -1,8 +1,8 @@
 """Converts a template string into SQL text with `$name` parameters."""
 
 import re
-from collections.abc import Callable, Collection
-from string.templatelib import Template
+from collections.abc import Callable, Collection, Iterator
+from string.templatelib import Interpolation, Template
 from typing import Any
 
 import duckdb
@@ -18,10 +18,12 @@ def split_template(
     A name differs from those in `taken` and in the text. It stands for a parameter, unless
     `is_table` returns True for the value. Errors never show a value, which may be secret.
     """
+    template = Template(*_flatten(template))
     reserved = " ".join([*template.strings, *taken]).lower()
     text = template.strings[0]
     values: dict[str, Any] = {}
     fields: dict[int, str] = {}
+    names: dict[tuple[str, int], str] = {}
     for field, following in zip(template.interpolations, template.strings[1:], strict=True):
         if field.conversion or field.format_spec:
             raise BadQuery(
@@ -31,6 +33,8 @@ def split_template(
         name = f"{'_'.join(re.findall('[a-z]+', field.expression.lower()))[:30]}_{len(values) + 1}"
         while name in reserved:
             name += "_"
+        # GROUP BY finds its expression among the columns only if both have the same parameter.
+        name = names.setdefault((field.expression, id(field.value)), name)
         values[name] = field.value
         fields[len(text.encode())] = field.expression
         text += ("" if is_table and is_table(field.value) else "$") + name + following
@@ -44,3 +48,12 @@ def split_template(
                 "of a name. Remove the quotes, and join strings with ||, as in '%' || {word} || '%'"
             )
     return text, values
+
+
+def _flatten(template: Template) -> Iterator[str | Interpolation[Any]]:
+    """Yield a template's parts, and in place of a nested template, that template's parts."""
+    for part in template:
+        if isinstance(part, Interpolation) and isinstance(part.value, Template):
+            yield from _flatten(part.value)
+        else:
+            yield part

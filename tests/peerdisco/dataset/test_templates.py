@@ -86,3 +86,11 @@ def test_a_value_that_cannot_be_a_parameter_is_refused(template, message):
 def test_read_sql_names_its_own_parameters():
     with pytest.raises(TypeError, match="params="):
         read_sql(t"select {ODD}", "postgresql://db/shop")
+
+
+def test_templates_nest_and_may_repeat_a_value():
+    rows, two = from_items(ROWS), 2
+    large = t"n > {two}"
+    assert [4] == numbers(rows.filter(t"city <> {ODD} and {large}"))
+    counts = query(t"select {large} as is_large, count(*) as m from {rows} group by n > {two}")
+    assert [1, 2] == numbers(counts.select(n="m").sort("n"))
