@@ -93,9 +93,10 @@ test-openapi: $(STAMP) $(OPENAPI_STAMP) ## Test the REST API with generated requ
 	unshare --net sh -c 'ip link set lo up && exec "$$@"' - \
 	  $(BIN)/python -m pytest -q tests/peerdisco/node/api/openapi/real_tools.py $(ARGS)
 
+test-tensors: export TENSOR_LIBRARIES = torch jax ml_dtypes
 test-tensors: $(QUICK_STAMP) ## Test results of PyTorch and JAX, after installing them.
 	$(PIP) torch jax
-	$(BIN)/python -m pytest -q tests/peerdisco/dataset/real_tensors.py $(ARGS)
+	$(BIN)/python -m pytest -q tests/peerdisco/dataset/test_returned_tensors.py $(ARGS)
 
 test-windows: export WINDOWS ?= $(abspath $(VENV))/windows
 test-windows: $(DATA_STAMP) ## Test a Windows client under Wine, as root on Debian.

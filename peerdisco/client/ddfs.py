@@ -224,7 +224,7 @@ class DDFS:
         token: str | None = None,
         chunk_size: int = CHUNK_BYTES,
         max_record_size: int = LINE_BYTES_MAX,
-        reader: Reader | str | None = None,
+        reader: "Reader | str | None" = None,  # noqa: UP037
         format: str = "zstd",  # noqa: A002 - the usual name
         durability: str | None = None,
         encoding: str | None = None,

@@ -33,7 +33,7 @@ class JobError(PeerdiscoError):
     exit_code = 3
     hint = shell_hint = ""
 
-    def __init__(self, job: str, message: str, error: ErrorView | None = None) -> None:
+    def __init__(self, job: str, message: str, error: "ErrorView | None" = None) -> None:  # noqa: UP037
         super().__init__(job, message, error)
         self.job = job
         self.message = mask_web_logins(message)
@@ -183,7 +183,7 @@ class Incomplete(PeerdiscoError):
 
     exit_code = 6
 
-    def __init__(self, message: str, report: Report) -> None:
+    def __init__(self, message: str, report: "Report") -> None:  # noqa: UP037
         super().__init__(message, report)
         self.report = report
 

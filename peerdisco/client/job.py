@@ -11,6 +11,7 @@ import sys
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Literal, Self
 
 from peerdisco.client.cluster import Cluster
@@ -59,7 +60,6 @@ from peerdisco_common.rest.jobs import JobState, JobView
 
 if TYPE_CHECKING:
     import pstats
-    from pathlib import Path
 
     from peerdisco.client.jobs.inline import InlineJob
 
@@ -429,7 +429,7 @@ class Job(Future):
             known = self._known_side_results = SideResultReader(self.status())
         return known
 
-    def profile_stats(self, mode: str = "") -> pstats.Stats:
+    def profile_stats(self, mode: str = "") -> "pstats.Stats":  # noqa: UP037
         """Return the merged cProfile statistics of a job that ran with `profile=True`.
 
         Args:

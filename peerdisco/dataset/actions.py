@@ -241,11 +241,11 @@ class DatasetActions:
         rows = self._head(allow_looking(self._node), count + is_free, run)
         print(rows._preview(count, may_continue=not is_free))
 
-    def to_pandas(self, **options: Any) -> pd.DataFrame:
+    def to_pandas(self, **options: Any) -> "pd.DataFrame":  # noqa: UP037
         """Run the query and return a pandas DataFrame, like `collect(**options).to_pandas()`."""
         return self.collect(**options).to_pandas()
 
-    def to_polars(self, **options: Any) -> pl.DataFrame:
+    def to_polars(self, **options: Any) -> "pl.DataFrame":  # noqa: UP037
         """Run the query and return a Polars DataFrame, like `collect(**options).to_polars()`."""
         return self.collect(**options).to_polars()
 

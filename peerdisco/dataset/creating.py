@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 @with_short_traceback
 @with_read_hints
 def read(
-    source: Input | Iterable[Input] | Table | BaseScan,
+    source: "Input | Iterable[Input] | Table | BaseScan",  # noqa: UP037
     format: Literal[
         "text", "csv", "excel", "json", "jsonl", "parquet", "arrow", "files", "delta", "warc"
     ]

@@ -36,6 +36,8 @@ MARK = "n"
 NAME_CHARACTERS = 16
 CLAIM = "+"
 """The suffix of the id of a class that a job with `cache` or `resume` has sent."""
+UNNAMED = "x"
+"""Follows the prefix if the class's name does not lead to it, as for the result of a factory."""
 
 _CONVERTS_PATHS = is_windows()
 _BY_VALUE = internals.MODULE.encode()
@@ -55,6 +57,8 @@ def give_id(kind: type, pickled_id: str, named: dict[str, type], *, claims: bool
     if named.setdefault(prefix, kind) is not kind:
         return False
     new_id = prefix + pickled_id[NAME_CHARACTERS:]
+    if not pickled_id.startswith(MARK) and not _is_global(kind):
+        new_id = prefix + UNNAMED + new_id[NAME_CHARACTERS + 1 :]
     if claims:
         new_id = new_id.removesuffix(CLAIM) + CLAIM
         _forget_earlier_classes(prefix, kind)
@@ -65,15 +69,23 @@ def give_id(kind: type, pickled_id: str, named: dict[str, type], *, claims: bool
 
 def name_of(kind: type) -> str:
     """Return the prefix of a class's pickle ID, which is a hash of its name and fields."""
-    is_global = False
-    with suppress(KeyError, AttributeError):
-        is_global = attrgetter(kind.__qualname__)(sys.modules[kind.__module__]) is kind
     fields = [_stable_repr(getattr(kind, name, None)) for name in _FIELDS]
     fields += _instance_attributes(kind)
     # The name alone cannot distinguish the classes that one factory function creates.
-    factory_inputs = [] if is_global else list(map(_stable_repr, _factory_inputs(kind)))
+    factory_inputs = [] if _is_global(kind) else list(map(_stable_repr, _factory_inputs(kind)))
     text = ascii((kind.__module__, kind.__qualname__, fields, factory_inputs))
     return (MARK + hashlib.sha256(text.encode()).hexdigest())[:NAME_CHARACTERS]
+
+
+def is_named(class_id: str) -> bool:
+    """Return True if the prefix of this id belongs to only one class of its program."""
+    return class_id.startswith(MARK) and not class_id[NAME_CHARACTERS:].startswith(UNNAMED)
+
+
+def _is_global(kind: type) -> bool:
+    with suppress(KeyError, AttributeError):
+        return attrgetter(kind.__qualname__)(sys.modules[kind.__module__]) is kind
+    return False
 
 
 def known_class(class_id: str) -> Any:

@@ -90,7 +90,7 @@ def simulate_job(request: pytest.FixtureRequest) -> SimulateJob:
 
 
 @pytest.fixture
-def simulate_program(request: pytest.FixtureRequest) -> Callable[..., Report]:
+def simulate_program(request: pytest.FixtureRequest) -> "Callable[..., Report]":  # noqa: UP037
     """Provide a function that tests a whole program, like `peerdisco simulate program --yes`.
 
     The test fails if a fault changes the result, or if the simulation is inconclusive. Otherwise

@@ -88,7 +88,7 @@ class Records:
         self._first_rows = self._first_rows or FirstRows(self._parts)
         return self._first_rows.get()
 
-    def to_pandas(self, columns: Sequence[str] = COLUMNS) -> pd.DataFrame:
+    def to_pandas(self, columns: Sequence[str] = COLUMNS) -> "pd.DataFrame":  # noqa: UP037
         """Return all records as a pandas DataFrame. This requires pandas."""
         import pandas as pd
 
@@ -119,7 +119,7 @@ class Records:
         with as_bad_input():
             return table_of(list(self), columns)
 
-    def to_polars(self, columns: Sequence[str] = COLUMNS) -> pl.DataFrame:
+    def to_polars(self, columns: Sequence[str] = COLUMNS) -> "pl.DataFrame":  # noqa: UP037
         """Return all records as a polars DataFrame. This requires polars and pyarrow."""
         import polars as pl
 

@@ -188,7 +188,7 @@ def _check_index(locked: Mapping[str, str], python: str, scratch: Path) -> Itera
     Python too, because the nodes have never had to compile them.
     """
     words = ("pip", "compile", "-", "--no-deps", "--universal", "--format", "pylock.toml")
-    advice = "Configure the index that it came from, or pass --wheels FOLDER"
+    advice = "Configure the index that it came from, or name a folder of wheels in UV_FIND_LINKS"
     try:
         text = Tools(Request("", None), scratch).uv(
             *words, "--python-version", python, stdin="\n".join(locked)

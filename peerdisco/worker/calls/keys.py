@@ -5,7 +5,8 @@ Stored results are looked up by these keys, so a change to the key of given argu
 
 Bytecode differs between Pythons, so a key identifies the user's classes by their names and fields.
 The hashes of their code are reported beside the key, and the coordinator refuses a changed class. A
-function among the arguments has no such identity, so its bytecode is part of the key.
+function among the arguments has no such identity, and neither has a class that a factory has made,
+so their bytecode is part of the key.
 """
 
 from collections.abc import Iterator, Sequence
@@ -16,7 +17,7 @@ from weakref import WeakKeyDictionary
 
 from blake3 import blake3
 
-from peerdisco.program.class_ids import NAME_CHARACTERS, id_of
+from peerdisco.program.class_ids import NAME_CHARACTERS, id_of, is_named
 from peerdisco.program.fingerprint import LastingFingerprint, Unkeyable
 from peerdisco.program.named_files import file_hashes
 from peerdisco.program.value_hash import ATOMS, Parts, encoded
@@ -140,10 +141,12 @@ class _Graph(_Code):
         digest, modules = _digests[kind]
         self.modules |= modules
         # Only a class that is sent by value has an ID, which begins with a hash of name and fields.
-        if prefix := id_of(kind)[:NAME_CHARACTERS]:
-            name = f"{CLASS}{kind.__name__} {prefix}"
-            code = digest[:CLASS_HASH_BYTES].hex()
+        if class_id := id_of(kind):
             self.entries[KEYS] = KEY_FORMAT
+            self.has_code |= not is_named(class_id)
+        if is_named(class_id):
+            name = f"{CLASS}{kind.__name__} {class_id[:NAME_CHARACTERS]}"
+            code = digest[:CLASS_HASH_BYTES].hex()
             # Two classes that only differ in their code cannot be told apart by their names.
             yield name if self.entries.setdefault(name, code) == code else digest
         else:

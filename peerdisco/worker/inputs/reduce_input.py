@@ -126,7 +126,7 @@ class ReduceInput:
         """Return the names that `to_arrow` and `to_pandas` accept. This reads all rows."""
         return list(self._tables)
 
-    def to_pandas(self, name: str = "") -> pd.DataFrame:
+    def to_pandas(self, name: str = "") -> "pd.DataFrame":  # noqa: UP037
         """Return all rows as a pandas DataFrame. Integer columns with nulls have a nullable dtype.
 
         Key columns have only the categories that are keys of this input.
@@ -144,7 +144,7 @@ class ReduceInput:
             table = self._reading.categories().narrowed(table, key, used)
         return to_frame(table)
 
-    def to_polars(self, name: str = "") -> pl.DataFrame:
+    def to_polars(self, name: str = "") -> "pl.DataFrame":  # noqa: UP037
         """Return all rows as a polars DataFrame. See `to_arrow` for `name`."""
         import polars as pl
 

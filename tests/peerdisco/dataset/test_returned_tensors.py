@@ -1,5 +1,8 @@
 """Functions may return the tensors of PyTorch, JAX, CuPy and TensorFlow."""
 
+import importlib
+import os
+
 import pytest
 
 pytest.importorskip("duckdb")
@@ -45,10 +48,20 @@ class CupyLike:
         return self.values
 
 
-@pytest.fixture(params=[TorchLike, CupyLike])
+LIBRARIES = os.environ.get("TENSOR_LIBRARIES", "").split()
+"""The real libraries to test too. They take several GB, so only `make test-tensors` names them."""
+
+
+@pytest.fixture(params=["stand-in for torch", "stand-in for cupy", *LIBRARIES])
 def tensor(request):
-    """`real_tensors.py` replaces these stand-ins with real libraries."""
-    return request.param
+    if request.param.startswith("stand-in"):
+        return TorchLike if request.param.endswith("torch") else CupyLike
+    library = importlib.import_module(request.param)
+    return {
+        "torch": lambda values: library.tensor(values, requires_grad=True).bfloat16(),
+        "jax": lambda values: library.numpy.array(values, "bfloat16"),
+        "ml_dtypes": lambda values: np.array(values, library.bfloat16),
+    }[request.param]
 
 
 @pytest.fixture

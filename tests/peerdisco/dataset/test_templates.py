@@ -71,7 +71,6 @@ def test_equal_expressions_keep_their_own_values():
         (t"column{ODD} = 1", "part of a name"),
         (t"city = {ODD!r}", "no conversion or format"),
         (t"city = {ODD:>20}", "no conversion or format"),
-        (t"{t'n > 1'}", "cannot convert the parameter"),
         (t"{sql('n > 1')}", "cannot convert the parameter"),
     ],
 )

@@ -19,10 +19,14 @@ from peerdisco.spec.calls.remembered import (
     SEPARATOR,
     VERSIONS_NOTE,
     Listing,
+    decode_note,
     describe_entry,
     encode_note,
     read_versions,
 )
+
+FORGOTTEN = f"{CLASS}*"
+"""The entry that makes every unlisted class count as changed, once the note has dropped some."""
 
 
 class Provenance:
@@ -66,14 +70,18 @@ class Provenance:
 
     def _check_classes(self, classes: dict[str, str]) -> str:
         for name, code in classes.items():
-            recorded = self._classes.get(name) or self._old_versions.get(name, code)
+            if self._classes.get(name, code) != code:
+                return (
+                    f"the arguments use several versions of the {describe_entry(name)}, whose "
+                    "results could be confused. Give each version its own name"
+                )
+            recorded = self._old_versions.get(name, self._old_versions.get(FORGOTTEN, code))
             if recorded != code and not self._limits.accepts_old:
                 return (
                     f"the results in {self._limits.remember!r} were not made with the current "
                     f"version of the {describe_entry(name)}, which the arguments use. To ask again "
                     "for everything, give remember= a new name. To keep the old results, pass "
-                    "accept_remembered=True once. If you have several classes of that name, "
-                    "rename them instead"
+                    "accept_remembered=True once"
                 )
             self._classes[name] = code
         return ""
@@ -120,9 +128,8 @@ class Provenance:
         entries = self._classes | self._old_versions | self._classes
         entries |= {name: SEPARATOR.join(sorted(seen)) for name, seen in self._versions.items()}
         # If the note is too long, its last entries are dropped: the classes of earlier jobs.
-        ordered = sorted(entries.items(), key=lambda entry: entry[0].startswith(CLASS))
-        notes = {
-            FUNCTION_NOTE: self._description or "{}",
-            VERSIONS_NOTE: encode_note(dict(ordered)),
-        }
+        ordered = dict(sorted(entries.items(), key=lambda entry: entry[0].startswith(CLASS)))
+        if FORGOTTEN in ordered or decode_note(encode_note(ordered)) != ordered:
+            ordered = {FORGOTTEN: "unknown"} | ordered
+        notes = {FUNCTION_NOTE: self._description or "{}", VERSIONS_NOTE: encode_note(ordered)}
         return {key: text for key, text in notes.items() if text != self.written.get(key, "{}")}

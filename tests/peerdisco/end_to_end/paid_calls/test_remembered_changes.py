@@ -1,7 +1,9 @@
 """What a job says when its function, its files or its libraries have changed."""
 
 import dataclasses
+import enum
 import json
+from operator import attrgetter
 from pathlib import Path
 
 import pytest
@@ -123,15 +125,18 @@ def define_question(is_polite):
             def prompt(self):
                 return self.text
 
+    Question.__qualname__ = "Question"
     return Question
 
 
-def test_an_edited_class_of_the_arguments_is_refused_until_it_is_accepted(options):
+def test_an_edited_class_of_the_arguments_is_refused_until_it_is_accepted(options, monkeypatch):
     def ask(question):
         return question.prompt()
 
     polite, curt = define_question(is_polite=True), define_question(is_polite=False)
+    monkeypatch.setitem(globals(), "Question", polite)
     assert count_calls(ask, [polite("a")], **options) == 1
+    monkeypatch.setitem(globals(), "Question", curt)
     assert KEYS in options["peer"].attributes(options["remember"])[VERSIONS_NOTE]
     with pytest.raises(pd.JobError, match="current version of the class Question"):
         list(pd.map(ask, [curt("a")], **options))
@@ -147,3 +152,29 @@ def test_classes_of_one_factory_are_different_arguments(options):
         return Scale
 
     assert list(pd.map(lambda scale: scale.factor, [define(2)(), define(3)()], **options)) == [2, 3]
+
+
+def test_classes_that_only_share_their_name_are_different_arguments(options):
+    def list_names(labels):
+        return [label.name for label in labels]
+
+    names = [["good", "bad"], ["spam", "ham"]]
+    for accepts in (False, True):
+        kinds = [enum.Enum("Label", labels) for labels in names]
+        results = pd.map(list_names, kinds, accept_remembered=accepts, **options)
+        assert list(results) == names
+    assert results.job.status().calls[0].made == 0
+
+
+def test_an_edit_is_noticed_in_more_classes_than_can_be_recorded(options, monkeypatch):
+    def define(text):
+        kinds = [type(f"Event{number}", (), {"text": text}) for number in range(120)]
+        for kind in kinds:
+            monkeypatch.setitem(globals(), kind.__name__, kind)
+        return [kind() for kind in kinds]
+
+    assert count_calls(attrgetter("text"), define("old"), **options) == 120
+    recorded = options["peer"].attributes(options["remember"])[VERSIONS_NOTE]
+    dropped = [item for item in define("new") if f"{type(item).__name__} " not in recorded]
+    with pytest.raises(pd.JobError, match="current version of the class Event"):
+        list(pd.map(attrgetter("text"), dropped, **options))
