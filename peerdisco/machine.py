@@ -9,6 +9,7 @@ cannot tell them apart, which is why the simulator can run the real node's code 
 """
 
 import asyncio
+import builtins
 import dataclasses
 import random
 import ssl
@@ -115,7 +116,7 @@ class Disk(Protocol):
     async def sizes(self, paths: Sequence[str]) -> Sequence[int | None]:
         """Return the size of each file in bytes, or None if it is missing or inaccessible."""
 
-    async def list(self, directory: str) -> list[str]:
+    async def list(self, directory: str) -> builtins.list[str]:
         """Return the sorted names in a directory, or an empty list if it does not exist."""
 
     async def space(self) -> Space:

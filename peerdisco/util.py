@@ -8,7 +8,7 @@ import inspect
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sized
 from itertools import chain, groupby
 from operator import itemgetter
-from typing import IO, Any
+from typing import IO, Any, TypeVar
 
 from peerdisco.dataflow.earlier_keys import EarlierKeys
 from peerdisco.program.hints import signature
@@ -16,8 +16,12 @@ from peerdisco.program.hints import signature
 _first, _second = itemgetter(0), itemgetter(1)
 _NO_KEY = object()
 
+K = TypeVar("K", bound=Hashable)
+T = TypeVar("T")
+V = TypeVar("V")
 
-def kvgroup[K: Hashable, V](pairs: Iterable[tuple[K, V]]) -> Iterator[tuple[K, Iterator[V]]]:
+
+def kvgroup(pairs: Iterable[tuple[K, V]]) -> Iterator[tuple[K, Iterator[V]]]:
     """Group pairs by their keys, and yield `(key, values)` for each group.
 
     If `pairs` is the input of a reduce function, it is first sorted by key, as with `sort=True`.
@@ -65,7 +69,7 @@ def iskv(value: object) -> bool:
     return isinstance(value, tuple) and len(value) == 2
 
 
-def key[K: Hashable](pair: tuple[K, Any]) -> K:
+def key(pair: tuple[K, Any]) -> K:
     """Return the key of a key-value pair."""
     return pair[0]
 
@@ -91,7 +95,7 @@ def listify(value: Any) -> list[Any]:
     return list(iterify(value))
 
 
-def chainify[T](iterables: Iterable[Iterable[T]]) -> list[T]:
+def chainify(iterables: Iterable[Iterable[T]]) -> list[T]:
     """Concatenate the iterables into one list."""
     return list(chain.from_iterable(iterables))
 
@@ -111,7 +115,7 @@ def flatten(values: Iterable[Any]) -> Iterator[Any]:
             yield value
 
 
-def partition[T, K: Hashable](iterable: Iterable[T], group: Callable[[T], K]) -> dict[K, list[T]]:
+def partition(iterable: Iterable[T], group: Callable[[T], K]) -> dict[K, list[T]]:
     """Group the elements by the result of `group(element)`, and return a dictionary of lists.
 
     Example:
@@ -166,7 +170,7 @@ def takes_out(reduce: Callable[..., Any]) -> bool:
     return second.name != "params" and not inspect.isgeneratorfunction(inspect.unwrap(reduce))
 
 
-def call_reader[T](
+def call_reader(
     reader: Callable[..., Iterable[T]], file: IO[bytes], size: int, url: str, params: Any
 ) -> Iterable[T]:
     """Call a `map_reader` and return its entries. Pass `params` only if the reader accepts it."""

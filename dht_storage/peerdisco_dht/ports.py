@@ -4,6 +4,7 @@ The node passes in the real implementations. The simulator and the tests pass in
 """
 
 import asyncio
+import builtins
 from collections.abc import (
     AsyncGenerator,
     AsyncIterator,
@@ -194,7 +195,7 @@ class Disk(Protocol):
     async def sizes(self, paths: Sequence[str]) -> Sequence[int | None]:
         """Return the size of each file in bytes, or None if it is missing or inaccessible."""
 
-    async def list(self, directory: str) -> list[str]:
+    async def list(self, directory: str) -> builtins.list[str]:
         """Return the sorted names in a directory, or an empty list if it does not exist."""
 
     async def space(self) -> FileSystemSpace:

@@ -5,6 +5,7 @@ methods and their arguments have the same names and order as in Disco. `tagging/
 tag names, `storage/` turns inputs into blobs, and `async_ddfs.py` provides the methods for asyncio.
 """
 
+import builtins
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial
@@ -198,9 +199,9 @@ class DDFS:
     def _push_batch(
         self,
         sources: Iterator[UploadSource],
-        put: Callable[[list[Piece]], list[BlobView]],
+        put: Callable[[builtins.list[Piece]], builtins.list[BlobView]],
         known: Container[str] = (),
-    ) -> list[NewFile]:
+    ) -> builtins.list[NewFile]:
         """Upload the next batch of files, except for `known` blobs, and close the files."""
         batch = list(islice(sources, FILES_AT_ONCE))
         with ExitStack() as spools:
@@ -321,7 +322,7 @@ class DDFS:
                     file.allow_seeking()
                     yield file
 
-    def http_urls(self, tag: TagLike, token: str | None = None) -> list[str]:
+    def http_urls(self, tag: TagLike, token: str | None = None) -> builtins.list[str]:
         """Return a local HTTP URL for each file in a tag, for libraries that read from URLs.
 
         For example, you can call `polars.scan_parquet(ddfs.http_urls(tag))`. This program forwards
@@ -345,7 +346,7 @@ class DDFS:
         overwrite: bool = False,
         token: str | None = None,
         progress: Callable[[int, int], None] | None = None,
-    ) -> list[Path]:
+    ) -> builtins.list[Path]:
         """Download the files in a tag to a directory, and return their paths.
 
         Pushed files are restored byte for byte, and the chunks of a file are joined again. Names
@@ -508,13 +509,13 @@ class DDFS:
         ref = parse_tag(tag)
         self.cluster.drop_tag_versions(ref.name, token=self.write_token(ref, token))
 
-    def urls(self, tag: TagLike, token: str | None = None) -> list[list[str]]:
+    def urls(self, tag: TagLike, token: str | None = None) -> builtins.list[builtins.list[str]]:
         """Return the entries of a tag, newest first, without expanding nested tags."""
         return [list(replicas) for replicas in self.get(tag, token=token).urls]
 
     def blobs(
         self, tag: TagLike, ignore_missing: bool = True, token: str | None = None
-    ) -> list[list[str]]:
+    ) -> builtins.list[builtins.list[str]]:
         """Return the entries of a tag and of all nested tags, newest first.
 
         Each entry is a list of URLs. For a chunk, the list omits the URL that contains the file
@@ -533,7 +534,7 @@ class DDFS:
 
     def blobs_of(
         self, view: TagView, *, ignore_missing: bool = True, token: str | None = None
-    ) -> list[list[str]]:
+    ) -> builtins.list[builtins.list[str]]:
         """Expand a tag that `get` returned into its entries and the entries of all nested tags.
 
         Each entry is a complete list of URLs, including the URL that contains the file name.
@@ -558,7 +559,7 @@ class DDFS:
 
     def findtags(
         self, tags: TagLike, ignore_missing: bool = True, token: str | None = None
-    ) -> Iterator[tuple[str, list[str], list[list[str]]]]:
+    ) -> Iterator[tuple[str, builtins.list[str], builtins.list[builtins.list[str]]]]:
         """Yield `(tag, child_tags, blobs)` once for each tag that is reachable from `tags`."""
         refs = [parse_tag(tag) for tag in ([tags] if isinstance(tags, str) else tags)]
         sent_token = self.read_token(refs[0], token) if refs else None
@@ -602,7 +603,7 @@ class DDFS:
 
     def getattr(
         self, tag: TagLike, attribute: str, token: str | None = None
-    ) -> str | list[list[str]] | None:
+    ) -> str | builtins.list[builtins.list[str]] | None:
         """Return one attribute of a tag, or raise NotFound if the attribute is not set.
 
         The special attribute `ddfs:urls` returns the tag's entries. `ddfs:read-token` and

@@ -3,6 +3,7 @@
 In each tag entry that it returns, the URL that contains the blob's name comes first.
 """
 
+import builtins
 import io
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
@@ -116,7 +117,7 @@ class DDFS:
         for tag, named, blobs in self._files.findtags(tags, ignore_missing, token):
             yield tag, named, list(map(_to_disco_entry, blobs))
 
-    def list(self, prefix: str = "") -> list[str]:
+    def list(self, prefix: str = "") -> builtins.list[str]:
         """Return the names of all tags that start with `prefix`."""
         return list(self._files.list(prefix))
 

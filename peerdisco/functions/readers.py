@@ -107,7 +107,7 @@ def parquet_reader(
     skip_unless: Sequence[tuple[str, str, Any]] = (),
     allow_missing_columns: bool = False,
     compact: bool = False,
-) -> Generator[pa.RecordBatch, None, Any]:
+) -> "Generator[pa.RecordBatch, None, Any]":  # noqa: UP037
     """Yield a Parquet file as `pyarrow.RecordBatch` objects. Use it as a `map_reader`.
 
     The nodes need pyarrow. A file without rows yields one empty batch. If the input is a directory,
@@ -157,7 +157,7 @@ def arrow_reader(
     size: int = 0,  # noqa: ARG001 - the signature of a reader
     url: str = "",  # noqa: ARG001 - the signature of a reader
     params: Any = None,  # noqa: ARG001 - the signature of a reader
-) -> Iterator[pa.RecordBatch]:
+) -> "Iterator[pa.RecordBatch]":  # noqa: UP037
     """Yield an Arrow or Feather file as `pyarrow.RecordBatch` objects. Use it as a `map_reader`.
 
     This function also reads Arrow streams, and the results of jobs that yielded `Columns`. A table

@@ -1,6 +1,7 @@
 """A cluster of the last release is upgraded node by node while it works."""
 
 import io
+import re
 import threading
 import time
 from collections import Counter
@@ -23,6 +24,9 @@ REST_S = 0.5
 """Between two works of the load, which would else take all processors."""
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+
+LATE_CONNECTION = re.compile(r"Traceback.*\n.*selector_events.py.*__del__\n.*_server._detach")
+"""What asyncio prints at exit if it has accepted a connection while its server was closing."""
 
 
 @pytest.fixture(scope="module")
@@ -179,7 +183,8 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(cluster: list[Node], rele
         others[0].wait_ready(3)
         assert TRUTH == counts_of(newer)
     load.check()
-    assert not any("Traceback" in node.log.read_text() for node in cluster)
+    logs = "".join(node.log.read_text() for node in cluster)
+    assert "Traceback" not in LATE_CONNECTION.sub("", logs)
 
 
 @pytest.mark.skipif(RELEASES[LAST].wire == WIRE, reason="the wire version has not changed")

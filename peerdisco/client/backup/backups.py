@@ -6,6 +6,7 @@ is ever modified, so an interrupted backup cannot harm another. `history.py` dec
 supersede others. `copying.py`, `restoring.py` and `upkeep.py` do the work.
 """
 
+import builtins
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -310,7 +311,7 @@ class Backups:
         return backups[-1].id
 
     # Defined last, since it hides the built-in `list` from the annotations that follow it.
-    def list(self) -> list[Backup]:
+    def list(self) -> builtins.list[Backup]:
         """Return all backups, oldest first.
 
         Each backup has the attributes `id`, `cluster`, `patterns`, `tags`, `bytes` and `problems`.

@@ -5,6 +5,7 @@ fsyncs finish almost as fast as one.
 """
 
 import asyncio
+import builtins
 import contextlib
 import errno
 import fcntl
@@ -88,7 +89,7 @@ class HostDisk:
     async def sizes(self, paths: Sequence[str]) -> Sequence[int | None]:
         return await self.run_in_thread(_find_sizes, list(map(self._resolve, paths)))
 
-    async def list(self, directory: str) -> list[str]:
+    async def list(self, directory: str) -> builtins.list[str]:
         return await self.run_in_thread(_list, self._resolve(directory))
 
     async def space(self) -> Space:

@@ -8,6 +8,7 @@ survive process restarts.
 """
 
 import asyncio
+import builtins
 import errno
 import math
 import os
@@ -137,7 +138,7 @@ class SimDisk:
 
         return await self.call(_after(("stat", check_path(paths[0]) if paths else "", 0), sizes))
 
-    async def list(self, directory: str) -> list[str]:
+    async def list(self, directory: str) -> builtins.list[str]:
         step = ("stat", check_path(directory), 0)
         return await self.call(_after(step, lambda: self.files.list(directory)))
 

@@ -9,6 +9,7 @@ Linux does.
 Synchronous and without time; `disk.py` gives it delays and errors, `files.py` a worker's view.
 """
 
+import builtins
 import errno
 import functools
 import os
@@ -223,12 +224,12 @@ class FileSystem:
         self._change(lambda tree: tree.unlink(path))
         self._used_bytes -= sum(len(inode.data) for inode in gone)
 
-    def paths(self, directory: str) -> list[str]:
+    def paths(self, directory: str) -> builtins.list[str]:
         """Return the sorted paths of all files below a directory."""
         entry = self._tree.find(directory)
         return sorted(_paths(directory, entry)) if isinstance(entry, dict) else []
 
-    def list(self, path: str) -> list[str]:
+    def list(self, path: str) -> builtins.list[str]:
         """Return the sorted names in a directory."""
         entry = self._tree.find(path)
         if isinstance(entry, Inode):

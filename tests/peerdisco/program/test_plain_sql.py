@@ -26,7 +26,11 @@ def list_definitions(entry):
     if name or not module.startswith("peerdisco."):
         assert not name or name in members, f"{entry} does not exist"
         return [entry]
-    own = (value for value in members.values() if getattr(value, "__module__", "") == module)
+    own = (
+        value
+        for name, value in members.items()
+        if getattr(value, "__module__", "") == module and name != "__annotate__"
+    )
     return [
         f"{module}:{value.__qualname__}"
         for value in own
