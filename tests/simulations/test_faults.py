@@ -29,7 +29,10 @@ PARAMS: dict[str, dict[str, Value]] = {
 
 
 def run(*faults, work=(), nodes=3, seed=3):
-    """A short run with these faults, judged for hygiene only."""
+    """A short run with these faults, judged for hygiene.
+
+    The jobs' checker tells the workloads when a lost node has changed their temporary results.
+    """
     last = max(fault.at for fault in faults)
     outcome = execute(
         Schedule(
@@ -38,7 +41,7 @@ def run(*faults, work=(), nodes=3, seed=3):
             duration_s=last + 4.0,
             workloads=work,
             faults=faults,
-            checkers=("hygiene",),
+            checkers=("hygiene", "jobs"),
         )
     )
     assert not outcome.failures, "\n".join(each.line() for each in outcome.failures)
