@@ -38,6 +38,7 @@ write_files:
       readonly ROOT=/opt/peerdisco BUILD=/opt/peerdisco/builds/first-boot DATA=/var/lib/peerdisco
       readonly PYTHONS=$ROOT/pythons/first-boot
       readonly VOLUME_WAIT_S=600 APT_WAIT_S=300 ATTEMPTS_MAX=10 RETRY_S=15
+      readonly DOWNLOAD_WAIT_S=1800
       source='' extras='' libraries='' python='' secret='' seeds='' join='' volume='' options=''
 
       fail() {
@@ -162,7 +163,8 @@ write_files:
 
       download_python() {
           if [[ $python == *://* ]]; then
-              curl --fail --silent --show-error --location --globoff -o $PYTHONS/archive "$python" &&
+              curl --fail --silent --show-error --location --globoff \
+                  --max-time $DOWNLOAD_WAIT_S -o $PYTHONS/archive "$python" &&
                   tar --no-same-owner -xf $PYTHONS/archive -C $PYTHONS && rm $PYTHONS/archive
           else
               python3 -m venv --clear $BUILD && $BUILD/bin/pip install --quiet --no-input uv &&
