@@ -31,7 +31,7 @@ from peerdisco.cli.job_purge import (
     purge_selected,
     retention,
 )
-from peerdisco.cli.job_questions import confirm_other_owner, confirm_rerun, yes_option
+from peerdisco.cli.job_questions import confirm_and_rerun, confirm_other_owner, yes_option
 from peerdisco.cli.lazy import Group
 from peerdisco.cli.output import client_command, warnings_printed
 from peerdisco.cli.stream import stream
@@ -378,12 +378,14 @@ def bad_records(name: str, cluster: Cluster, output: Printer) -> None:
 def rerun(name: str, yes: bool, cluster: Cluster, output: Printer) -> None:
     """Submit a copy of a job with the same inputs.
 
-    On a terminal, the command asks before it repeats an append or a run.
+    On a terminal, the command asks before it repeats an append or a run, and before it replaces a
+    table that may have changed since. In a script, such a replacement needs --yes. A scheduled run
+    is refused: use `schedule trigger`.
     """
     full_name = resolve_job(cluster, name, only_reads=False)
-    if not yes:
-        confirm_rerun(cluster, full_name)
-    new_name = cluster.rerun(full_name)
+    new_name = (
+        cluster.rerun(full_name, force=True) if yes else confirm_and_rerun(cluster, full_name)
+    )
     output.value({"name": new_name}, new_name)
 
 

@@ -25,15 +25,25 @@ def confirm_other_owner(cluster: Cluster, name: str, action: str) -> None:
             _ask(f"{name} belongs to {job.owner or 'an unknown user'}. {action} it?")
 
 
-def confirm_rerun(cluster: Cluster, name: str) -> None:
-    """Ask before a rerun that may append rows twice. Raises click.Abort if the user declines."""
+def confirm_and_rerun(cluster: Cluster, name: str) -> str:
+    """Run a job again, but ask first if that may double or lose rows. Return the copy's name.
+
+    Raises click.Abort if the user declines.
+    """
+    from peerdisco.client.errors import Unconfirmed
+
     if not _is_interactive():
-        return
+        return cluster.rerun(name)
     job = cluster.job(name)
-    if job.program:
+    if job.program and not job.schedule:
         _ask(f"{name} is a run, and would repeat all its writes, including appends. Run it again?")
     elif job.appends:
         _ask(f"{name} appends to a table, so its rows could be there twice. Run it again?")
+    try:
+        return cluster.rerun(name)
+    except Unconfirmed as refusal:
+        _ask(f"{refusal.message} Run it anyway?")
+        return cluster.rerun(name, force=True)
 
 
 def offer(question: str) -> bool:

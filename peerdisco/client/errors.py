@@ -138,6 +138,13 @@ class TokenNeeded(Refused):
         return f"{super().__str__()}; set DDFS_READ_TOKEN or DDFS_WRITE_TOKEN"
 
 
+class Unconfirmed(Refused):
+    """The request may lose data, so it needs the user's confirmation."""
+
+    def __str__(self) -> str:
+        return f"{super().__str__()} To do so anyway, pass --yes, or force=True in Python."
+
+
 class Unavailable(CommError):
     """Too few nodes responded. A requested change may or may not have been applied."""
 

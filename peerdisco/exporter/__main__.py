@@ -43,6 +43,11 @@ def main(descriptor: int, memory_bytes_max: int) -> None:
     try:
         if export.is_preview:
             link.send(ExportPiece(msgspec.json.encode(preview(export, sources)), is_last=True))
+        elif export.uploaded:
+            from peerdisco.exporter.uploads import check_uploads  # It needs pyarrow.
+
+            check_uploads(export, sources)
+            link.send(ExportPiece(b"", is_last=True))
         else:
             download(export, sources, link)
     except Exception as error:

@@ -50,12 +50,13 @@ class PartsTable:
         kinds = set()
         for number, name in enumerate(self._export.parts):
             part = parse_part_path(name)
-            assert part is not None
-            if part.kind not in kinds or time.monotonic() < deadline:
-                kinds.add(part.kind)
-                yield self._read_footer(number, name)
+            kind = part.kind if part else number  # Earlier releases kept the names of uploads.
+            if kind not in kinds or time.monotonic() < deadline:
+                kinds.add(kind)
+                yield self.read_footer(number, name)
 
-    def _read_footer(self, number: int, name: str) -> Footer:
+    def read_footer(self, number: int, name: str) -> Footer:
+        """Read the metadata of the source with this number and name."""
         _, file = self._sources.open(number)
         partition: dict[str, Any] = {}
         read = partial(read_parquet, is_needed=lambda *_: False, on_added=partition.update)

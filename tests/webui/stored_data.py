@@ -18,3 +18,11 @@ async def page(web, path, until="", **headers):
             return html
         await asyncio.sleep(0.1)
     raise AssertionError(html)
+
+
+def drop(browser, *paths):
+    """Drop files onto the page."""
+    data = {"items": [], "files": list(map(str, paths)), "dragOperationsMask": 1}
+    for kind in ("dragEnter", "dragOver", "drop"):
+        browser.call("Input.dispatchDragEvent", type=kind, x=300, y=200, data=data)
+    browser.until("document.querySelector('#queue li:not(:has(:disabled))')")

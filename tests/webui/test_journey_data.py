@@ -7,6 +7,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 
+from tests.webui.stored_data import drop
 from tests.whole_node import WholeNode
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_extra("chromium")]
@@ -23,13 +24,6 @@ def site():
     node = WholeNode(settings={"storage.lease_s": 0.0})
     yield f"http://{node.address}"
     node.close()
-
-
-def drop(browser, *paths):
-    data = {"items": [], "files": list(map(str, paths)), "dragOperationsMask": 1}
-    for kind in ("dragEnter", "dragOver", "drop"):
-        browser.call("Input.dispatchDragEvent", type=kind, x=300, y=200, data=data)
-    browser.until("document.querySelector('#queue li:not(:has(:disabled))')")
 
 
 def download(browser, name):

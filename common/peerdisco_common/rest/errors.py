@@ -7,7 +7,7 @@ them to `application/problem+json`. Any other exception is a bug: it is logged, 
 a plain 500 without details.
 """
 
-from peerdisco_common.rest.messages import FAULTY_NODE, PROTECTED_TAG, Problem
+from peerdisco_common.rest.messages import FAULTY_NODE, PROTECTED_TAG, UNCONFIRMED, Problem
 
 
 class ApiError(Exception):
@@ -73,6 +73,12 @@ class Conflict(ApiError):
 
     status = 409
     title = "Conflict"
+
+
+class Unconfirmed(Conflict):
+    """The request may lose data. The client should ask its user, and repeat it with `force=1`."""
+
+    kind = UNCONFIRMED
 
 
 class PreconditionFailed(ApiError):

@@ -172,6 +172,12 @@ def file_name(entry: Sequence[str]) -> FileName | None:
     return FileName(real, Part(unit, *numbers))
 
 
+def as_uploaded[E: Sequence[str]](entry: E) -> E | tuple[str, str]:
+    """Return an entry as it was uploaded, if it has since received the name of a table's part."""
+    is_renamed = len(entry) > 2 and is_written_part(entry[1:2])
+    return (entry[0], entry[-1]) if is_renamed else entry
+
+
 def is_file(entry: Sequence[str]) -> bool:
     """Return True if a tag entry is a whole uploaded file, rather than a chunk of one.
 

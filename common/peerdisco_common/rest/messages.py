@@ -657,6 +657,8 @@ class Chunked(View, frozen=True, kw_only=True):
 
 PROTECTED_TAG = "peerdisco:protected-tag"
 """The `type` of the problem that is returned when a request lacks a tag's token."""
+UNCONFIRMED = "peerdisco:unconfirmed"
+"""The `type` of the problem about a request that may lose data, and that needs `force=1`."""
 FAULTY_NODE = "peerdisco:faulty-node"
 """The `type` of the problem with which a faulty node sends a client to the other nodes."""
 

@@ -157,7 +157,7 @@ def _describe_attempt(number: int) -> Attempt:
         run=spec.name,
         number=number,
         cluster=cluster.session.cluster_id,
-        owner=spec.rerun_by or spec.owner,
+        owner=spec.owner,
         pack=pack,
         folder=os.getcwd(),
         secrets=tuple(variable for variable, _ in spec.options.secrets),

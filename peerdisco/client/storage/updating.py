@@ -17,7 +17,13 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.storage.sources import UploadSource
 from peerdisco_common.backoff import Backoff
-from peerdisco_common.rest.file_names import StoredFile, disco_name, printable_name, stored_files
+from peerdisco_common.rest.file_names import (
+    StoredFile,
+    as_uploaded,
+    disco_name,
+    printable_name,
+    stored_files,
+)
 from peerdisco_common.rest.messages import TagView
 from peerdisco_common.urls import BLOB
 
@@ -237,7 +243,7 @@ class _TagContents:
         self.nameless: dict[str, None] = {}
         self._exact: defaultdict[str, list[StoredFile]] = defaultdict(list)
         self._simplified: defaultdict[str, list[StoredFile]] = defaultdict(list)
-        for file in stored_files(tag.urls):
+        for file in stored_files(map(as_uploaded, tag.urls)):
             if file.name is not None:
                 index = self._exact if file.name.is_exact else self._simplified
                 index[file.name.name].append(file)

@@ -34,6 +34,7 @@ from peerdisco.client.errors import (
     Refused,
     TokenNeeded,
     Unavailable,
+    Unconfirmed,
     WrongCluster,
 )
 from peerdisco.client.simulating import refuse_if_simulating
@@ -66,6 +67,7 @@ from peerdisco_common.rest.messages import (
     FAULTY_NODE,
     PROTECTED_TAG,
     RUN_HEADER,
+    UNCONFIRMED,
     MemberList,
     MemberState,
     Problem,
@@ -650,7 +652,9 @@ def _parse_refusal(response: HTTPResponse) -> Refused:
     try:
         problem = msgspec.json.decode(data, type=Problem)
         message = problem.detail or problem.title
-        kind = {PROTECTED_TAG: TokenNeeded, FAULTY_NODE: _FaultyNode}.get(problem.type, kind)
+        kind = {PROTECTED_TAG: TokenNeeded, FAULTY_NODE: _FaultyNode, UNCONFIRMED: Unconfirmed}.get(
+            problem.type, kind
+        )
     except msgspec.MsgspecError:
         is_text = response.headers.get("Content-Type", "").startswith("text/plain")
         text = data[:TEXT_BYTES_MAX].decode(errors="replace").strip() if is_text else ""

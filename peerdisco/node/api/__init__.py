@@ -55,8 +55,8 @@ from peerdisco.node.api.storage.batches import BatchesApi
 from peerdisco.node.api.storage.blobs import BlobsApi
 from peerdisco.node.api.storage.files import FilesApi
 from peerdisco.node.api.storage.space import SpaceApi
+from peerdisco.node.api.storage.table_uploads import TableAwareTags
 from peerdisco.node.api.storage.tag_routes import TagRoutes
-from peerdisco.node.api.storage.tags import TagsApi
 from peerdisco.node.api.storage.upkeep import StorageApi
 from peerdisco.node.coordination import Coordination
 from peerdisco.node.coordination.retention import Retention
@@ -157,7 +157,7 @@ class Api:
         self.space = add(SpaceApi(storage.tree, retention, self.tags))
         self._add_job_details(coordination, storage, entries, name_of)
         self._add_outputs(machine, runner, coordination, peers)
-        self.rerun = add(RerunApi(storage, coordination, submissions.unique_name))
+        self.rerun = add(RerunApi(storage, coordination, scheduler.store, submissions.unique_name))
         self._add_recovery(recovery)
         self._add_disco(machine, storage, access, coordination, submissions)
 
@@ -198,7 +198,7 @@ class Api:
         self, machine: Machine, storage: Storage, peers: Peers, name_of: Callable[[str], str]
     ) -> None:
         self.blobs: BlobsApi = self._add(BlobsApi(storage, peers.movers, name_of))
-        self.tags: TagsApi = TagsApi(storage)
+        self.tags: TableAwareTags = TableAwareTags(storage, lambda: self.exports.runner)
         self._add(BatchesApi(self.blobs, storage.health.usable_bytes))
         self._add(TagRoutes(self.tags, self.blobs))
         self.files = self._add(FilesApi(storage, self.tags, self.blobs, machine.wall_time))
@@ -226,7 +226,7 @@ class Api:
         export_runner = ExportRunner(
             machine.start_exporter, limits, self.blobs, self.outputs, runner.read_segment
         )
-        self.exports = self._add(
+        self.exports: ExportsApi = self._add(
             ExportsApi(export_runner, self.jobs, coordination, self.tags, self.blobs)
         )
 

@@ -47,6 +47,7 @@ from peerdisco_common.rest.exports import (
 )
 from peerdisco_common.rest.file_names import (
     StoredFile,
+    as_uploaded,
     file_id,
     is_file,
     printable_name,
@@ -394,7 +395,7 @@ class ExportsApi:
         url = mask_credentials(split_token(file.entries[0][0])[0])
         return FileView(
             id=key,
-            name=printable_name(str(file.name or url)),
+            name=printable_name(_name_file(file) or url),
             kind=_classify(file),
             url=url,
             entries=len(file.entries),
@@ -526,7 +527,7 @@ def _build_listing(entries: Sequence[Sequence[str]], attributes: Mapping[str, st
     )
     whole = ids[0] if len(ids) == 1 else blake2b("".join(ids).encode()).hexdigest()
     by_id = dict(zip(ids, files, strict=True))
-    newest = {str(file.name): key for key, file in reversed(by_id.items()) if file.name}
+    newest = {_name_file(file): key for key, file in reversed(by_id.items()) if file.name}
     blobs = dict.fromkeys(blob for file in files for blob in _list_blobs(file))
     counted = list(islice(blobs, COUNTED_BLOBS_MAX + 1))
     is_table = is_whole and _is_table(files)
@@ -541,16 +542,23 @@ def _build_listing(entries: Sequence[Sequence[str]], attributes: Mapping[str, st
     )
 
 
+def _name_file(file: StoredFile) -> str:
+    """Return the name by which users know a file, or "" if it has none."""
+    (uploaded,) = stored_files(map(as_uploaded, file.entries))
+    return str(uploaded.name or "")
+
+
 def _are_parts_of_one_output(files: Sequence[StoredFile]) -> bool:
     """Return True if a tag's files are the output files of a single job.
 
-    Files that were appended to that output later are allowed too.
+    Files that were appended later are allowed too, and so are uploaded Parquet files.
     """
     names = [file.content_name for file in files]
     parts = [part for name in names if (part := parse_part_path(name))]
     marks = {part.mark for part in parts if not part.write}
     extensions = {name.rpartition(".")[2] for name in names}
-    return len(parts) == len(names) and len(marks) <= 1 and len(extensions) == 1
+    are_all_known = len(parts) == len(names) or (bool(parts) and extensions == {"parquet"})
+    return are_all_known and len(marks) <= 1 and len(extensions) == 1
 
 
 def _is_table(files: Sequence[StoredFile]) -> bool:
@@ -581,7 +589,8 @@ def _build_tag_input(tag: str, files: Sequence[StoredFile]) -> ExportInput:
 def _build_files_input(tag: str, files: Sequence[StoredFile]) -> ExportInput:
     """Return the `ExportInput` for previewing or downloading some files, concatenated."""
     sources = [_choose_url(entry) for file in files for entry in file.entries]
-    first_name = printable_name(files[0].content_name) if files else ""
+    first = stored_files(map(as_uploaded, files[0].entries if files else ()))
+    first_name = printable_name("".join(file.content_name for file in first))
     name = first_name if first_name and len(files) == 1 else _to_file_name(tag)
     stem, dot, extension = name.rpartition(".")
     stem = stem if dot and extension.lower() in (*EXTENSIONS, "tsv", "json") else name

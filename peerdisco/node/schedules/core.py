@@ -320,11 +320,14 @@ def _describe_failure(schedule: Schedule, outcome: Outcome) -> str:
 
 
 def _shorten(error: str, characters_max: int) -> str:
-    """Omit the middle of a long error, because its end usually says what to do."""
+    """Omit the middle of a long error, because its end usually says what to do.
+
+    Only whole words remain, since a part of a path or a number would look like another one.
+    """
     if len(error) <= characters_max:
         return error
-    start = error[: characters_max // 3] + OMISSION
-    return start + error[len(start) - characters_max :]
+    start = error[: characters_max // 3].rsplit(" ", 1)[0] + OMISSION
+    return start + error[len(start) - characters_max :].split(" ", 1)[-1]
 
 
 def withdraw_run(schedule: Schedule) -> Schedule:

@@ -41,6 +41,7 @@ class Export(Message, frozen=True, array_like=True):
         hides_commands: Whether the items are shell commands, of which only the exit code and the
             output after a success are shown.
         is_batch: Whether the source is a batch of results, which is copied without its exceptions.
+        uploaded: The names of the last `parts`, if they are only to be checked against the others.
     """
 
     sources: int
@@ -54,6 +55,7 @@ class Export(Message, frozen=True, array_like=True):
     hides_errors: bool = False
     hides_commands: bool = False
     is_batch: bool = False
+    uploaded: tuple[str, ...] = ()
 
     @property
     def is_converted(self) -> bool:

@@ -6,7 +6,7 @@ import time
 import pytest
 from click.testing import CliRunner
 
-from peerdisco import Job, connect, from_items
+from peerdisco import Job, Refused, connect, from_items, read
 from peerdisco.cli.job import job as commands
 from peerdisco.client.names import owner
 from tests.whole_node import two_nodes
@@ -59,6 +59,25 @@ def test_kills_and_purges_name_their_user(run, caplog):
     assert events(job.name)[-2:] == [f"Killed by {owner()}", "WARN: Job killed"]
     run("purge", job.name)
     assert f"event=job_purged job={job.name} by={owner()!r}" in caplog.messages
+
+
+@pytest.mark.ci
+def test_a_rerun_needs_consent_to_replace_a_table_that_may_have_changed(run, tmp_path):
+    def write(price, table="tag://prices"):
+        return from_items([{"price": price}]).write(table, format="parquet", mode="replace").name
+
+    monday, tuesday = write(1), write(2)
+    Job(connect().rerun(tuesday)).wait(show=False)
+    with pytest.raises(Refused, match=r"replace rows of tag://prices.*--yes"):
+        connect().rerun(monday)
+    assert "Run it anyway?" in run("rerun", monday, answer="n").output
+    assert list(read("tag://prices").collect()) == [{"price": 2}]
+    for flags, answer in ([], "y"), (["--yes"], None):
+        write(2)
+        Job(run("rerun", monday, *flags, answer=answer).stdout.split()[-1]).wait(show=False)
+        assert list(read("tag://prices").collect()) == [{"price": 1}]
+    with pytest.raises(Refused, match="keeps no history"):
+        connect().rerun(write(1, f"file://{tmp_path}/prices"))
 
 
 def test_the_rerun_of_an_append_asks_first_and_names_its_user(run):

@@ -8,12 +8,14 @@
 //   data-harmless           the answer to the question is not red
 //   data-then               the page to go to; {key} in it is that value of the response
 //
+// If the node asks for a confirmation, its question is shown too, and the call is repeated.
 // Afterwards the element gets the event "done", with the response as its `detail`.
 
 import { refresh } from "./live.js";
 import { call, page } from "./rest.js";
 
 const COPIED_MS = 2000;
+const UNCONFIRMED = "peerdisco:unconfirmed";
 
 export function showFailure(text) {
   const failure = document.getElementById("failure");
@@ -41,7 +43,9 @@ async function act(element, button, fields) {
     if (!answers) return;
     button.disabled = true;
     const json = { ...JSON.parse(body ?? "{}"), ...fields, ...answers };
-    const detail = await call(method, path, body || fields || Object.keys(json).length ? json : undefined);
+    const send = (address) => call(method, address, body || fields || Object.keys(json).length ? json : undefined);
+    const detail = await withConsent(send, path, label);
+    if (detail === false) return;
     element.dispatchEvent(new CustomEvent("done", { detail, bubbles: true }));
     if (then) return location.assign(then.replace(/{(\w+)}/g, (_, key) => encodeURIComponent(detail[key])));
   } catch (error) {
@@ -50,6 +54,17 @@ async function act(element, button, fields) {
     enable();
   }
   await refresh();
+}
+
+// The result of `send(path)`, or false if the node has asked a question and the user has declined.
+export async function withConsent(send, path, label) {
+  try {
+    return await send(path);
+  } catch (error) {
+    if (error.type !== UNCONFIRMED) throw error;
+    if (!(await confirmed(error.message, [], `${label} anyway`, false))) return false;
+    return send(`${path}${path.includes("?") ? "&" : "?"}force=1`);
+  }
 }
 
 // Numbers and checkboxes keep their types, and `data-unit` multiplies; empty fields are left out.

@@ -31,7 +31,7 @@ async function checked(address, request) {
   if (response.ok) return response;
   // A proxy between here and the node has its own error responses.
   const problem = await response.json().catch(() => null);
-  throw new Error(problem?.detail ?? `${response.status} ${response.statusText}`);
+  throw Object.assign(new Error(problem?.detail ?? `${response.status} ${response.statusText}`), { type: problem?.type });
 }
 
 function silent() {

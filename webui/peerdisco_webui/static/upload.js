@@ -1,13 +1,13 @@
 // Uploads: files that were dropped or chosen wait in a list, and are then sent one after the other.
 // The browser streams each from its disk to `POST /api/v1/tags/TAG/files`.
 
+import { withConsent } from "./actions.js";
 import { refresh } from "./live.js";
 import { SILENT } from "./rest.js";
 
 const FILES_MAX = 1000;
 const HEAD_BYTES = 1 << 16;
-// Kinds of files that consist of lines; also rotated logs, and names without an extension.
-const LINES = /\.(csv|tsv|txt|text|log|jsonl|ndjson|\d+)$|(^|\/)[^./]+$/i;
+const LINES = /\.(csv|tsv|txt|text|log|jsonl|ndjson|log\.\d+)$/i; // the last are rotated logs
 const CONFLICT = 409;
 
 const form = document.getElementById("upload");
@@ -102,7 +102,8 @@ async function send(item, tag, signal) {
   try {
     if (query.existing !== "skip") {
       await item.file.slice(0, 1).arrayBuffer().catch(() => Promise.reject(new Error("The file has changed, or cannot be read: choose it again.")));
-      await post(`${path}&dry_run=1`, null, signal); // refusals come before the bytes are sent
+      // Refusals and questions come before the bytes are sent.
+      if ((await withConsent((address) => post(address, null, signal), `${path}&dry_run=1`, "Upload")) === false) return sending.abort();
       await post(path, item.file, signal, ({ loaded, total }) => {
         bar.value = loaded / total;
         show(loaded < total ? `${Math.floor((100 * loaded) / total)} %` : "storing…");
@@ -148,7 +149,7 @@ function post(path, body, signal, onprogress = null) {
     request.onload = () => {
       const { status, statusText, response } = request;
       if (status < 300) resolve();
-      else reject(Object.assign(new Error(response?.detail ?? `${status} ${statusText}`), { status }));
+      else reject(Object.assign(new Error(response?.detail ?? `${status} ${statusText}`), { status, type: response?.type }));
     };
     signal.onabort = () => request.abort();
     request.send(body);

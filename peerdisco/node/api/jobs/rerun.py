@@ -10,6 +10,7 @@ from peerdisco import jobpack
 from peerdisco.messages import JobSpec
 from peerdisco.node.api.failures import translate_storage_errors
 from peerdisco.node.api.jobs.jobs import translate_job_errors
+from peerdisco.node.api.jobs.rerun_guards import RerunGuards
 from peerdisco.node.coordination import Coordination
 from peerdisco.node.coordination.catalog.archive import AMBIGUOUS
 from peerdisco.node.coordination.inputs.resolving import (
@@ -19,16 +20,17 @@ from peerdisco.node.coordination.inputs.resolving import (
     resolve,
 )
 from peerdisco.node.coordination.state.kept_outputs import output_address
+from peerdisco.node.schedules.store import ScheduleStore
 from peerdisco.spec.inputs.splits import is_text_range
 from peerdisco.spec.job_names import PREFIX_CHARACTERS_MAX
 from peerdisco_common.rest import errors
 from peerdisco_common.rest.jobs import Submitted
 from peerdisco_common.urls import BLOB, INPUT_TAG, JOB, JOB_TAG
 from peerdisco_dht import Caller, Storage, StorageError
-from peerdisco_webui.http.parameters import TAG_TOKEN, USER, Query
+from peerdisco_webui.http.parameters import TAG_TOKEN, USER, Query, flag
 from peerdisco_webui.http.routes import Operation
 from peerdisco_webui.http.security import Access
-from peerdisco_webui.http.wire import caller_of, json_response
+from peerdisco_webui.http.wire import caller_of, json_response, query_safety_flag
 
 
 class RerunApi:
@@ -37,6 +39,7 @@ class RerunApi:
     Args:
         storage: Stores serialized jobs and their inputs.
         coordination: Finds the jobs, and the outputs of other jobs that they read.
+        schedules: Tells whether a run's schedule still exists.
         unique_name: Generates the name of a new job from a prefix.
     """
 
@@ -44,8 +47,10 @@ class RerunApi:
         self,
         storage: Storage,
         coordination: Coordination,
+        schedules: ScheduleStore,
         unique_name: Callable[[str], str],
     ) -> None:
+        self._guards = RerunGuards(coordination.jobs, storage.tags, schedules)
         self._storage = storage
         self._jobs = coordination.jobs
         self._outputs = coordination.outputs
@@ -57,6 +62,7 @@ class RerunApi:
         Access.WRITE,
         parameters=(
             Query("name", "A unique name for the new job, which makes the request idempotent."),
+            flag("force", "Replace a table even if it has changed since the job ran."),
             TAG_TOKEN,
             USER,
         ),
@@ -68,18 +74,22 @@ class RerunApi:
 
         The status is 404 if the job's functions or an input no longer exist. It is 401 if the job
         read a protected tag, and the request does not contain that tag's token.
+
+        The status is 409 for a scheduled run and for its writes. Without `force`, it is also 409 if
+        the job would replace rows of a tag that has changed since, or of any table outside the
+        cluster. That problem has the `type` `peerdisco:unconfirmed`.
         """
         new_name = request.query.get("name", "")
         if new_name and jobpack.NAME.fullmatch(new_name) is None:
             raise errors.BadRequest(f"invalid job name {new_name[:40]!r}")
         caller = caller_of(request)
-        submitted = await self.rerun(
-            request.match_info["name"], new_name, caller.token, caller.user
-        )
+        force = query_safety_flag(request, "force")
+        name = request.match_info["name"]
+        submitted = await self.rerun(name, new_name, caller.token, caller.user, force=force)
         return json_response(submitted, status=201)
 
     async def rerun(
-        self, name: str, new_name: str = "", token: str | None = None, by: str = ""
+        self, name: str, new_name: str = "", token: str | None = None, by: str = "", *, force: bool
     ) -> Submitted:
         """Submit a copy of the job `name` on behalf of the user `by`. The owner stays the same.
 
@@ -105,6 +115,10 @@ class RerunApi:
             await self._check_name(new_name)
             await self._check_token(name, spec, token)
             await self._check_inputs(name, spec)
+            with translate_job_errors(), translate_storage_errors(f"the tables of {name}"):
+                await self._guards.check_schedule(pack.spec)
+                if not force:
+                    await self._guards.check_tables(pack.spec)
             if blob_inputs:
                 await self._tag_inputs(name, blob_inputs, tag, new_name)
         try:

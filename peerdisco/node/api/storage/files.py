@@ -23,7 +23,7 @@ from peerdisco.dataflow.texts.lines import FRAME_BYTES, START_BYTES_MAX, LinesWr
 from peerdisco.node.api.failures import translate_storage_errors
 from peerdisco.node.api.storage.blobs import BlobsApi
 from peerdisco.node.api.storage.chunks import CHUNK_BYTES
-from peerdisco.node.api.storage.tags import TagsApi
+from peerdisco.node.api.storage.table_uploads import TableAwareTags
 from peerdisco.spec.writing.table_folders import PARQUET
 from peerdisco_common.background import yield_once
 from peerdisco_common.rest.errors import (
@@ -33,8 +33,16 @@ from peerdisco_common.rest.errors import (
     NotFound,
     TagTokenNeeded,
     TooSlow,
+    Unconfirmed,
 )
-from peerdisco_common.rest.file_names import Part, chunk_url, file_name, file_url, printable_name
+from peerdisco_common.rest.file_names import (
+    Part,
+    as_uploaded,
+    chunk_url,
+    file_name,
+    file_url,
+    printable_name,
+)
 from peerdisco_common.rest.messages import Append, BlobView, Replace, TagView
 from peerdisco_dht import Storage
 from peerdisco_dht.blobs.moving import Piece
@@ -72,7 +80,11 @@ class FilesApi:
     """Adds files to tags."""
 
     def __init__(
-        self, storage: Storage, tags: TagsApi, blobs: BlobsApi, wall_time: Callable[[], float]
+        self,
+        storage: Storage,
+        tags: TableAwareTags,
+        blobs: BlobsApi,
+        wall_time: Callable[[], float],
     ) -> None:
         self._storage = storage
         self._tags = tags
@@ -88,6 +100,7 @@ class FilesApi:
             flag("chunk", "Split the file as with `ddfs chunk`."),
             Query("existing", "What to do if the name exists.", Existing, Existing.REFUSE),
             flag("dry_run", "Check the name and the tag quota without storing anything."),
+            flag("force", "With `dry_run`, accept the name of a deleted tag."),
             *TAG_CHANGE,
         ),
         body=BYTES,
@@ -99,7 +112,7 @@ class FilesApi:
         By default, the file is stored whole, as with `ddfs push`. Chunking requires uncompressed
         text with lines of at most 4 MiB, and never splits a row of a `.csv` or `.tsv` file. A file
         with a UTF-8 byte order mark is always stored whole. A tag that contains only Parquet files
-        accepts no other format.
+        accepts no other format. If a job has written that table, the file must fit its columns.
 
         If the tag already contains that file name, the status is 409 unless `existing` is `replace`
         or `keep`. A file appears in the tag only after it has been stored completely.
@@ -126,6 +139,8 @@ class FilesApi:
             await self._storage.admit(tag, caller.user)
         await self._check_fit(tag, name, caller, may_exist=existing != Existing.REFUSE)
         if query_safety_flag(request, "dry_run"):
+            if not query_safety_flag(request, "force"):
+                await self._check_not_deleted(tag, caller)
             return web.Response(status=204)
         entries: Entries = ()
         is_chunked = query_flag(request, "chunk")
@@ -166,6 +181,17 @@ class FilesApi:
         if not may_exist and len(await _exclude_file(urls, name)) < len(urls):
             raise Conflict(f"tag {tag!r} already has a file named {printable_name(name)}")
 
+    async def _check_not_deleted(self, tag: str, caller: Caller) -> None:
+        """Raise Unconfirmed if an upload would take the name of a tag that can be restored."""
+        with suppress(NotFound, TagTokenNeeded):
+            events = (await self._tags.history(tag, caller=caller)).events
+            if events and events[0].what == "delete":
+                raise Unconfirmed(
+                    f"The tag {tag} was deleted, and can still be restored. An upload creates a "
+                    "new tag, and removes the name from the list of deleted tags. The old files "
+                    "then remain only as an earlier version in the tag's history."
+                )
+
     async def _read_tag_or_empty(self, tag: str, caller: Caller) -> TagView:
         with suppress(NotFound):
             return await self._tags.tag(tag, stale_ok=False, caller=caller)
@@ -173,6 +199,8 @@ class FilesApi:
 
     async def _replace_file(self, tag: str, name: str, entries: Entries, caller: Caller) -> TagView:
         """Replace a file's entries in a tag, and try again if the tag changes concurrently."""
+        if table := await self._tags.add_rows(tag, Append(urls=entries), caller, replaced=name):
+            return table
         for _ in range(REPLACE_TRIES):
             old = await self._read_tag_or_empty(tag, caller)
             change = Replace(
@@ -310,7 +338,7 @@ async def _exclude_file(entries: Sequence[tuple[str, ...]], name: str) -> Entrie
     """Return the tag entries that do not belong to the file with this name."""
 
     def is_other_file(entry: tuple[str, ...]) -> bool:
-        file = file_name(entry)
+        file = file_name(as_uploaded(entry))
         return not file or file.name != name
 
     def select() -> Entries:
