@@ -16,5 +16,10 @@ def paused_collection() -> Iterator[None]:
     try:
         yield
     finally:
+        # This moves all objects to the oldest generation, without the scans that would take them
+        # there. They must not stay frozen, or a program's open files would not be flushed at exit.
+        if not gc.get_freeze_count():
+            gc.freeze()
+            gc.unfreeze()
         if was_enabled:
             gc.enable()

@@ -40,8 +40,7 @@ if TYPE_CHECKING:
     import ssl
 
 VARIABLE, DISCO_VARIABLE = "PEERDISCO", "DISCO_MASTER"
-EMBEDDED = ":embedded:"
-"""The value of `peer` that asks for a temporary embedded node. No host can have this name."""
+EMBEDDED = local_tags.TEMPORARY
 NO_CLUSTER = ":no-cluster:"
 """An internal value of `peer` for the embedded node that a program without a cluster receives."""
 _EMBEDDED_PEERS = (EMBEDDED, local_tags.PEER, NO_CLUSTER)
@@ -287,7 +286,7 @@ def _find_local_node() -> Cluster | None:
         raise NoCluster(
             "this machine's node requires TLS, so clients need a client string: set PEERDISCO to "
             "the value that the node printed after `Use:` when it started, which is also in "
-            "`identity/client` in its data directory. To start a separate node inside this "
+            "`identity/client` in its data directory. To start a separate node for this "
             f"program, set PEERDISCO={EMBEDDED}"
         )
     return None
@@ -296,15 +295,16 @@ def _find_local_node() -> Cluster | None:
 def _get_embedded(peer: str) -> Cluster:
     is_temporary = peer == EMBEDDED
     if is_temporary not in _started:
-        from peerdisco.client.embedded import start
+        from peerdisco.client.embedded import EmbeddedSession
 
-        address = start(is_temporary=is_temporary, is_asked_for=peer != NO_CLUSTER)
-        cluster = _started[is_temporary] = _cluster(Target((address,)))
+        why = "PEERDISCO is not set and this machine runs no node; " if peer == NO_CLUSTER else ""
+        cluster = Cluster(EmbeddedSession(peer, why))
         cluster.ends_with_us = True
-        cluster.session.is_embedded = True
+        _started[is_temporary] = cluster
     return _started[is_temporary]
 
 
 @lru_cache(maxsize=CLUSTERS_MAX)
 def _cluster(target: Target) -> Cluster:
-    return Cluster(Session(target))
+    own = (cluster for cluster in _started.values() if cluster.session.target == target)
+    return next(own, None) or Cluster(Session(target))

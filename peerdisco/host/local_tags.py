@@ -2,7 +2,6 @@
 
 It is an ordinary data directory, which the embedded node of one program at a time uses. Its file
 `embedded` shows that no other node has taken it over. That file is empty until a tag is changed.
-Until then, the directory contains nothing of value, and is emptied whenever a node starts or stops.
 Next: `peerdisco/node/startup/embedded.py`.
 """
 
@@ -17,6 +16,8 @@ from peerdisco.host.own_client import default_data_directory
 
 PEER = ":local:"
 """The value of `peer` that selects this directory, even if the machine has a node."""
+TEMPORARY = ":embedded:"
+"""The value of `peer` for a node that never uses this directory. No host can have this name."""
 MARKER = "embedded"
 HAS_TAGS = "This directory contains the tags of programs that ran without a cluster.\n"
 

@@ -7,7 +7,7 @@ import socket
 def connect_to_child() -> tuple[socket.socket, socket.socket]:
     """Return the daemon's end of a socket pair, and the child's end, which blocks.
 
-    An embedded node may run under gevent, which makes the descriptor of every socket non-blocking.
+    A program that starts an embedded node may use gevent, which makes all sockets non-blocking.
     """
     ours, theirs = socket.socketpair()
     os.set_blocking(theirs.fileno(), True)

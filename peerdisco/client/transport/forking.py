@@ -56,7 +56,7 @@ class ModuleLock:
 def at_exit(close: Callable[[], object]) -> None:
     """Call `close` at exit, while threads can still run. The hook registered last runs first.
 
-    `atexit` runs too late, because thread pools, such as an embedded node's, refuse work by then.
+    `atexit` runs too late, because thread pools refuse work by then.
     This uses the private hook that those pools use, and falls back to `atexit`.
     """
     process = os.getpid()

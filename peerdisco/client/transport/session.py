@@ -365,7 +365,7 @@ class Session:
             if kinds == {_OtherCluster} and busy is None:
                 raise WrongCluster(f"{reason}. A new Job, DDFS or connect() will use that cluster.")
             retry_s = self._retry_timeout_s
-            if not self._cluster and busy is None:
+            if not self._cluster and last_busy is None:
                 retry_s = min(retry_s, FIRST_CONTACT_TIMEOUT_S)
             now = time.monotonic()
             if now >= deadline or (now - started > retry_s and _StaleConnection not in kinds):

@@ -18,7 +18,7 @@ import tempfile
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import IO
+from typing import IO, Protocol
 
 from peerdisco.host.hardware.free_memory import memory_of_tree
 from peerdisco.host.processes.leftovers import kill_leftovers, process_marker
@@ -52,9 +52,18 @@ STACKS_END = b" in run_tasks\n"
 """Marks a dump as complete: this is the outermost relevant frame of the last thread in it."""
 
 
+class _Child(Protocol):
+    @property
+    def returncode(self) -> int | None: ...
+
+    async def wait(self) -> object: ...
+
+
 @dataclass(frozen=True, slots=True)
-class _Parent:
-    process: asyncio.subprocess.Process
+class WorkersParent:
+    """The node's handle on the process that forks the workers."""
+
+    process: _Child
     control: socket.socket
     log: IO[bytes]
 
@@ -81,7 +90,7 @@ class HostProcesses:
         self._environment = environment
         self._is_closed = False
         self._worker_user = worker_user.variable() if worker_user else {}
-        self._parent: _Parent | None = None
+        self._parent: WorkersParent | None = None
         self._starting = asyncio.Lock()
         self._no_fork_reasons: dict[str, dict[Variables, str]] = {}
         """The reason why workers need a fresh interpreter, by job pack and variables."""
@@ -162,7 +171,7 @@ class HostProcesses:
                 parent.log.close()
                 await parent.process.wait()
 
-    async def _ensure_parent(self) -> _Parent:
+    async def _ensure_parent(self) -> WorkersParent:
         """Return the process that forks the workers, starting it if necessary. Raises OSError."""
         async with self._starting:
             if self._is_closed:
@@ -181,7 +190,7 @@ class HostProcesses:
                 loop.add_reader(parent.control, self._on_parent_gone, parent)
             return parent
 
-    def _discard_dead_parent(self, parent: _Parent) -> None:
+    def _discard_dead_parent(self, parent: WorkersParent) -> None:
         """Clean up after the process that forks the workers has exited.
 
         If that process printed anything, the text is raised as an OSError.
@@ -194,7 +203,7 @@ class HostProcesses:
         if output:
             raise OSError(f"the parent process of all tasks exited: {output.splitlines()[-1]}")
 
-    def _on_parent_gone(self, parent: _Parent) -> None:
+    def _on_parent_gone(self, parent: WorkersParent) -> None:
         """Kill the remaining workers after the process that forked them has exited.
 
         This is done at once, because the node may never start another such process.
@@ -206,11 +215,11 @@ class HostProcesses:
         return process_marker(self._root, self._environment.name if self._environment else None)
 
     @staticmethod
-    def _disconnect(parent: _Parent) -> None:
+    def _disconnect(parent: WorkersParent) -> None:
         asyncio.get_running_loop().remove_reader(parent.control)
         parent.control.close()
 
-    async def _start_parent(self) -> _Parent:
+    async def _start_parent(self) -> WorkersParent:
         marker = self._marker()
         environment = self._environment
         kill_leftovers(marker)
@@ -238,7 +247,7 @@ class HostProcesses:
             raise
         finally:
             theirs.close()
-        return _Parent(process, control, log)
+        return WorkersParent(process, control, log)
 
 
 class HostProcess:

@@ -2,11 +2,10 @@
 
 The command `peerdisco` calls `run`, which blocks until the node has stopped. The checks before a
 node starts are in `startup.py`, and the node's components are in `node.py`. `embedded.py` instead
-runs a node in a thread of a client's process.
+runs the node of a program that has no cluster.
 """
 
 import asyncio
-import contextlib
 import logging
 import os
 import platform
@@ -48,7 +47,6 @@ from peerdisco.host.hardware.own_address import (
     own_host,
     wait_for_route,
 )
-from peerdisco.host.local_tokens import publish_token
 from peerdisco.host.log_output import is_writable
 from peerdisco.host.logs import set_up_logging
 from peerdisco.host.machine import host_machine
@@ -67,13 +65,14 @@ from peerdisco.machine import CorruptStore, Machine, Setting
 from peerdisco.node.joining.adoption import finish_adoption
 from peerdisco.node.joining.forgotten import read_forgotten
 from peerdisco.node.joining.seed_joiner import known_addresses
-from peerdisco.node.node import Node, run_node
+from peerdisco.node.node import Node
 from peerdisco.node.recovery.advice import advise_rejoining
 from peerdisco.node.runner.config import NICENESS_MAX
 from peerdisco.node.startup.capacity import configure_capacity
 from peerdisco.node.startup.client_file import maintain_client_file
 from peerdisco.node.startup.invitation import Invitation, accept_invitation, read_invitation
 from peerdisco.node.startup.local_directory import adopt_local_tags, take_over
+from peerdisco.node.startup.local_node import NICENESS, run_with_local_token
 from peerdisco.node.startup.settings import parse_settings, setting_lookup
 from peerdisco.node.startup.startup import (
     check_names,
@@ -84,7 +83,6 @@ from peerdisco.node.startup.startup import (
     list_machine_names,
     predict_node_name,
 )
-from peerdisco.security.socket_owner import kernel_reports_users
 from peerdisco.security.tokens import (
     DEFAULT_HTTP_PORT,
     DEFAULT_PEER_PORT,
@@ -97,12 +95,9 @@ from peerdisco_dht import NodeState
 logger = logging.getLogger(__name__)
 
 
-LOCAL_TOKEN_BYTES = 32
 STOP_TIMEOUT_S = 5.0
 STOP_CUT_SHORT = "stop_cut_short"
 """The last log event of a node that did not stop in time."""
-
-NICENESS = "execution.niceness"
 
 
 @dataclass(frozen=True, slots=True)
@@ -259,30 +254,6 @@ async def _serve(machine: Machine, root: Path, options: Options, manager: Servic
         if not stop_signals.is_stopping:
             raise
     return 0
-
-
-async def run_with_local_token(
-    machine: Machine, config: NodeConfig, on_ready: Callable[[Node], None]
-) -> None:
-    """Run a node until it is stopped.
-
-    If the kernel cannot identify the user of a local connection, a token is saved for the programs
-    of the node's own user.
-    """
-    with contextlib.ExitStack() as stack:
-        if is_loopback(config.http_host) and not kernel_reports_users(machine.from_own_user):
-            config = replace(config, local_token=machine.entropy(LOCAL_TOKEN_BYTES).hex())
-            try:
-                stack.enter_context(
-                    publish_token((config.http_host, config.http_port), config.local_token)
-                )
-            except (OSError, RuntimeError) as error:
-                logger.warning(
-                    "local_token_not_kept other programs of this user are refused unless the "
-                    "node runs with --trust-local-users; error=%s",
-                    error,
-                )
-        await run_node(machine, config, on_ready)
 
 
 def _print(text: str) -> None:

@@ -1,45 +1,38 @@
-"""Runs a one-node cluster in a thread of a client's process.
+"""Runs the one-node cluster of a program that has no other cluster.
 
-The node's data is either temporary, or in the directory of `host/local_tags.py`. Only tags last
-there. Jobs, their uploads and their caches are deleted when the node stops, or after a crash when
-it next starts.
+The node starts in a private directory. At the first use of a tag, it locks the directory of
+`host/local_tags.py`, stops, copies its jobs there (`moving.py`), and starts again at the same
+address. Clients retry meanwhile, as at any restart. Only tags last in that directory
+(`leftovers.py`).
 """
 
 import asyncio
-import contextlib
 import dataclasses
-import logging
-import os
+import sys
 import tempfile
-import threading
-from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
-from peerdisco.config import LOOPBACK, NodeConfig
 from peerdisco.errors import PeerdiscoError
-from peerdisco.host.free_ports import free_ports
-from peerdisco.host.gevent_loop import GeventLoop, is_patched_by_gevent
+from peerdisco.host import local_tags
 from peerdisco.host.machine import host_machine
+from peerdisco.host.processes.forked_parent import ForkedParent, LazyProcesses
+from peerdisco.host.program_directory import ProgramDirectory
+from peerdisco.host.program_link import ProgramLink
 from peerdisco.host.storage.folder_memo_store import FolderMemoStore
-from peerdisco.machine import Machine
-from peerdisco.node.coordination.errors import JobUnreachable
-from peerdisco.node.coordination.ports import STORAGE_ERRORS
 from peerdisco.node.node import Node
-from peerdisco.node.startup import leftovers
+from peerdisco.node.startup import leftovers, moving
 from peerdisco.node.startup.capacity import configure_capacity, read_embedded_options
-from peerdisco.node.startup.daemon import NICENESS, run_with_local_token
-from peerdisco.node.startup.local_directory import LocalDirectory, claim_local_directory
+from peerdisco.node.startup.local_directory import LocalDirectory
+from peerdisco.node.startup.local_node import NICENESS, configure_alone, run_during
 from peerdisco.node.startup.settings import setting_lookup
-from peerdisco_common.addresses import Address
 from peerdisco_common.urls import SCHEDULE_TAG, is_internal_tag
-from peerdisco_dht.errors import TagRefused
+from peerdisco_dht.errors import TagRefused, Unavailable
 
-logger = logging.getLogger(__name__)
-
-START_TIMEOUT_S = 60.0
-CLEAN_UP_TIMEOUT_S = 30.0
-"""How long a program's exit waits for the clean-up. The next start continues it."""
-STOP_TIMEOUT_S = 10.0
+RESTART_PAUSE_S = 1.0
+DRAIN_S = 5.0
+"""How long the move to the directory of tags waits for running tasks, which would start again."""
+DRAIN_POLL_S = 0.02
 NO_SCHEDULES = (
     "a schedule needs a node that keeps running, but this node stops with its program. Run "
     "`peerdisco` to start a node, or set PEERDISCO to a cluster"
@@ -47,150 +40,123 @@ NO_SCHEDULES = (
 
 
 class Embedded:
-    """A one-node cluster that runs in a thread of this process, until `close` is called.
+    """A one-node cluster that serves one program.
 
     Args:
-        directory: The directory that keeps the node's tags, or None for a temporary directory.
-        refusal: The reason why the node refuses tags, or "" if it accepts them.
-        resources: Holds the claim of `directory`, and is closed with the node.
+        peer: The value of `peer` that has selected the node.
     """
 
     def __init__(
-        self,
-        directory: LocalDirectory | None = None,
-        refusal: str = "",
-        resources: contextlib.ExitStack | None = None,
+        self, program: ProgramLink, peer: str, private: ProgramDirectory, parent: ForkedParent
     ) -> None:
-        self._directory = directory
-        self._refusal = refusal
-        self._resources = resources or contextlib.ExitStack()
-        self._root = directory.root if directory else self._make_temporary_directory()
-        self._ready = threading.Event()
-        self._failure: BaseException | None = None
-        self._request_stop: Callable[[], object] = lambda: None
-        self.http_address: Address = (LOOPBACK, 0)
-        self._thread = threading.Thread(target=self._run, name="peerdisco", daemon=True)
-        self._thread.start()
-        if not self._ready.wait(START_TIMEOUT_S) or self._failure is not None:
-            reason = self._failure or "timed out"  # Closing would record its own cancellation.
-            self.close()
-            raise PeerdiscoError(f"the embedded node did not start: {reason}")
-
-    def close(self) -> None:
-        """Stop the node, and delete all data that does not last. Calling this again is harmless."""
-        with contextlib.suppress(RuntimeError):  # The event loop has already ended.
-            self._request_stop()
-        clean_up_s = CLEAN_UP_TIMEOUT_S if self._directory else 0
-        self._thread.join(clean_up_s + STOP_TIMEOUT_S)
-        # A node that is still running keeps its lock, which the end of the process releases.
-        if self._directory is None or not self._thread.is_alive():
-            with contextlib.suppress(OSError):
-                self._resources.close()
-
-    def _make_temporary_directory(self) -> Path:
+        self._program = program
+        self._parent = parent
+        self._config = configure_capacity(configure_alone(), None, **read_embedded_options())
+        self._directory: LocalDirectory | None = None
+        self._move_failure = ""
+        self._has_started = self._is_down = False
+        if peer != local_tags.TEMPORARY:
+            self._directory = LocalDirectory(program.process, is_asked_for=peer == local_tags.PEER)
+            with suppress(OSError):
+                self._root = private.make(self._directory.root.parent)
+                self._directory.share_identity(self._root)
+                return
         try:
-            folder = tempfile.TemporaryDirectory(
-                prefix="peerdisco-embedded-", ignore_cleanup_errors=True
-            )
+            self._root = private.make(Path(tempfile.gettempdir()))
         except OSError as error:
             raise PeerdiscoError(
-                f"cannot create the embedded node's data directory: {error.strerror}. Set "
-                "TMPDIR to a writable directory, or PEERDISCO to a running cluster."
+                f"cannot create its data directory: {error.strerror}. Set TMPDIR to a writable "
+                "directory, or PEERDISCO to a running cluster."
             ) from error
-        return Path(self._resources.enter_context(folder))
+        if self._directory is not None:
+            self._directory.share_identity(self._root)
 
-    def _run(self) -> None:
+    async def serve(self) -> None:
+        """Run the node until the program exits. After its first start, it survives any failure."""
+        program = self._program
+        while not program.is_exiting:
+            try:
+                await self._run()
+            except Exception as error:
+                if not self._has_started:
+                    raise
+                if not self._is_down:
+                    _say(f"the embedded node has stopped, and will try to start again: {error}")
+                self._is_down = True
+                self._move_failure = ""  # It will be outdated when the node is back.
+                await asyncio.sleep(0 if program.is_exiting else RESTART_PAUSE_S)
+            if program.wake.is_set() and not program.is_exiting:
+                program.wake.clear()
+                await self._move()
+
+    @property
+    def _has_moved(self) -> bool:
+        return self._directory is not None and self._root == self._directory.root
+
+    async def _run(self) -> None:
+        # The user is waiting for these tasks, and no peer can suspect this node.
+        setting = setting_lookup({NICENESS: 0})
+        # Only Linux can reserve disk space without writing it.
+        has_reserve = self._has_moved and sys.platform == "linux"
+        with host_machine(self._root, setting, durable=has_reserve) as machine:
+            embedded = dataclasses.replace(
+                machine,
+                processes=LazyProcesses(self._root, self._parent),
+                memo_store=lambda name, _: FolderMemoStore(name),
+                program_environment=self._program.receive,
+                check_tag=self._check_tag,
+            )
+            is_clean = await run_during(embedded, self._config, self._serve_program)
+        if is_clean:
+            leftovers.note_clean(self._root)
+
+    async def _serve_program(self, node: Node) -> bool:
+        """Return when the node must stop, with True if only tags are left in their directory."""
+        if not self._has_started:
+            self._program.tell(node.http_address)
+        self._has_started, self._is_down = True, False
+        await self._program.wake.wait()
+        if self._has_moved:
+            await leftovers.remove_jobs(node)
+            await leftovers.collect_garbage_if_due(node)
+            return True
+        with suppress(TimeoutError):
+            async with asyncio.timeout(DRAIN_S):
+                while node.runner.running() and not self._program.is_exiting:  # noqa: ASYNC110
+                    await asyncio.sleep(DRAIN_POLL_S)
+        return False
+
+    async def _move(self) -> None:
+        """Move the stopped node to the directory of tags, or else keep the reason for a refusal."""
+        assert self._directory is not None
         try:
-            # The user is waiting for these tasks, and no peer can suspect this node.
-            setting = setting_lookup({NICENESS: 0})
-            with host_machine(self._root, setting, durable=False) as machine:
-                embedded = dataclasses.replace(
-                    machine,
-                    memo_store=lambda name, _: FolderMemoStore(name),
-                    program_environment=os.environ.copy,
-                    check_tag=self._check_tag,
-                )
-                loop_factory = GeventLoop if is_patched_by_gevent() else None
-                with asyncio.Runner(loop_factory=loop_factory) as runner:
-                    runner.run(self._main(embedded))
-        except BaseException as error:
-            self._failure = error.exceptions[0] if isinstance(error, ExceptionGroup) else error
-            self._ready.set()
+            await leftovers.clean_up(self._directory.root)
+            await moving.move_jobs(self._root, self._directory.root)
+            self._root = self._directory.root
+        except Exception as error:
+            self._move_failure = f"it cannot open {self._directory.root}: {error}"
+            self._directory.unlock()
 
     def _check_tag(self, name: str, *, is_change: bool) -> None:
-        if is_change and name.startswith(SCHEDULE_TAG) and (self._directory or self._refusal):
+        if self._directory is None:
+            return
+        if is_change and name.startswith(SCHEDULE_TAG):
             raise TagRefused(NO_SCHEDULES)
         if is_internal_tag(name) and not leftovers.is_saved_result(name):
             return
-        if self._refusal and not is_internal_tag(name):
-            raise TagRefused(f"this program cannot use tags, because {self._refusal}")
-        if is_change and self._directory is not None:
-            self._directory.note_change()
-
-    async def _main(self, machine: Machine) -> None:
-        peer_port, http_port = free_ports(LOOPBACK, 2)
-        self.http_address = (LOOPBACK, http_port)
-        config = NodeConfig(
-            name="embedded",
-            advertise=(LOOPBACK, peer_port),
-            listen_host=LOOPBACK,
-            peer_port=peer_port,
-            http_port=http_port,
-            local=True,
-        )
-        config = configure_capacity(config, None, **read_embedded_options())
-        loop = asyncio.get_running_loop()
-        started: asyncio.Future[Node] = loop.create_future()
-        must_stop = asyncio.Event()
-
-        def stop() -> None:
-            must_stop.set()
-            started.cancel()
-
-        self._request_stop = lambda: loop.call_soon_threadsafe(stop)
-        if self._has_tags():
-            await leftovers.hold_tasks(machine)
-        async with asyncio.TaskGroup() as tasks:
-            running = tasks.create_task(run_with_local_token(machine, config, started.set_result))
-            node = await started
-            if self._has_tags():
-                await leftovers.remove_jobs(node)
-                await leftovers.release_tasks(node)
-            self._ready.set()
-            await must_stop.wait()
-            if self._has_tags():
-                await _clean_up(node)
-            running.cancel()
-
-    def _has_tags(self) -> bool:
-        return self._directory is not None and self._directory.has_tags
+        if self._has_moved:
+            if is_change and self._directory.note_change():
+                _say(f"without a cluster, tags are stored in {self._root}")
+            return
+        refusal, self._move_failure = self._move_failure, ""
+        if refusal := refusal or self._directory.lock(self._root):
+            if is_internal_tag(name):
+                return
+            raise TagRefused(f"this program cannot use tags, because {refusal}")
+        self._program.wake.set()
+        raise Unavailable("the embedded node is opening the directory of its tags")
 
 
-async def _clean_up(node: Node) -> None:
-    try:
-        async with asyncio.timeout(CLEAN_UP_TIMEOUT_S):
-            await leftovers.remove_jobs(node)
-            await leftovers.collect_garbage_if_due(node)
-    except (TimeoutError, JobUnreachable, *STORAGE_ERRORS) as error:
-        logger.info("event=clean_up_delayed error=%r", error)
-
-
-def start_temporary() -> Embedded:
-    """Start a node whose tags are deleted when it stops. Raises PeerdiscoError if it cannot."""
-    return Embedded()
-
-
-def start_lasting(*, is_asked_for: bool) -> Embedded:
-    """Start a node that keeps its tags, or else a node that refuses tags with the reason.
-
-    `is_asked_for` ignores the machine's own node. Raises PeerdiscoError if no node can start.
-    """
-    resources = contextlib.ExitStack()
-    try:
-        directory = resources.enter_context(claim_local_directory(is_asked_for=is_asked_for))
-    except (PeerdiscoError, OSError) as error:
-        return Embedded(refusal=str(error))
-    try:
-        return Embedded(directory, resources=resources)
-    except PeerdiscoError as error:
-        return Embedded(refusal=f"it cannot open {directory.root}: {error}")
+def _say(text: str) -> None:
+    with suppress(OSError, ValueError):  # A closed stream must not stop the node.
+        print(f"peerdisco: {text}", file=sys.stderr, flush=True)

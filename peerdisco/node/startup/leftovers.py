@@ -3,15 +3,29 @@
 A daemon does such work in the background. An embedded node often stops before any timer is due.
 """
 
+import asyncio
 from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
 
-from peerdisco.machine import Machine
-from peerdisco.node.coordination.errors import NoSuchJob
+from peerdisco.errors import PeerdiscoError
+from peerdisco.host.machine import host_machine
+from peerdisco.host.processes.forked_parent import LazyProcesses
+from peerdisco.host.storage.disk import sync_directory
+from peerdisco.node.coordination.errors import JobUnreachable, NoSuchJob
+from peerdisco.node.coordination.ports import STORAGE_ERRORS
+from peerdisco.node.joining.identity import GENERATION_PATH
 from peerdisco.node.node import Node
+from peerdisco.node.startup.local_node import configure_alone, run_during
+from peerdisco.node.startup.startup import save_text
 from peerdisco.node.status.pauses import PATH, Pause
 from peerdisco_common.codec import encode
 from peerdisco_common.rest.space import PURGES_MAX
 from peerdisco_common.urls import DISCO_RESULTS_TAG, RESULTS_TAG
+
+CLEAN_PATH = "identity/clean"
+"""Contains the number of the latest start after which the node was left without leftovers."""
+CLEAN_UP_TIMEOUT_S = 300.0
 
 
 def is_saved_result(tag: str) -> bool:
@@ -19,15 +33,36 @@ def is_saved_result(tag: str) -> bool:
     return tag.startswith((RESULTS_TAG, DISCO_RESULTS_TAG))
 
 
-async def hold_tasks(machine: Machine) -> None:
-    """Make the node start paused, so that no task of an earlier program runs again."""
-    pause = Pause("the jobs of an earlier program are being removed", machine.wall_time())
-    await machine.disk.write(PATH, encode(pause))
+async def clean_up(root: Path) -> None:
+    """Remove what a dead program has left in the locked directory of tags.
+
+    This starts a paused node that no client knows, so that none of the program's tasks runs again.
+    An interrupted call leaves the work to the next call. Raises PeerdiscoError or OSError.
+    """
+    with suppress(FileNotFoundError):
+        if (root / CLEAN_PATH).read_bytes() == (root / GENERATION_PATH).read_bytes():
+            return
+    with host_machine(root, durable=False) as machine:
+        pause = Pause("the jobs of an earlier program are being removed", machine.wall_time())
+        await machine.disk.write(PATH, encode(pause))
+        idle = replace(machine, processes=LazyProcesses(root))
+        try:
+            async with asyncio.timeout(CLEAN_UP_TIMEOUT_S):
+                await run_during(idle, configure_alone(), remove_jobs)
+        except (TimeoutError, JobUnreachable, *STORAGE_ERRORS) as error:
+            raise PeerdiscoError(
+                f"cannot remove the jobs of an earlier program from {root} ({error!r}). Check "
+                "that the disk has free space, and try again."
+            ) from error
+    note_clean(root)
 
 
-async def release_tasks(node: Node) -> None:
-    """End the pause of `hold_tasks`."""
-    await node.pauses.order(node.identity.node_id, "")
+def note_clean(root: Path) -> None:
+    """Record that a stopped node has left only tags, and remove its pause and its reserve."""
+    for path in (PATH, "metadata/reserve"):
+        (root / path).unlink(missing_ok=True)
+    sync_directory((root / PATH).parent)
+    save_text(root / CLEAN_PATH, (root / GENERATION_PATH).read_text())
 
 
 async def remove_jobs(node: Node) -> None:

@@ -1,91 +1,124 @@
-"""Claims the directory of `host/local_tags.py` for an embedded node, or hands it to a daemon."""
+"""Locks the directory of `host/local_tags.py` for an embedded node, or hands it to a daemon."""
 
+import asyncio
 import contextlib
-import shutil
-import sys
-from collections.abc import Iterator
+import os
+import secrets
+import time
 from pathlib import Path
 
-from peerdisco.errors import ConfigurationError
+from peerdisco.errors import ConfigurationError, PeerdiscoError
 from peerdisco.host import local_tags
-from peerdisco.host.storage.disk import sync_descriptor, sync_directory
-from peerdisco.node.startup.startup import FORMAT_FILE, LOCK_FILE, DirectoryInUse, claim_directory
+from peerdisco.host.storage.disk import sync_directory
+from peerdisco.node.joining.identity import KEY_BYTES, KEY_PATH, SECRET_PATH
+from peerdisco.node.startup import leftovers
+from peerdisco.node.startup.startup import DirectoryInUse, claim_directory, save_text
+from peerdisco.security.private_dirs import make_private
+from peerdisco.security.secrets import SECRET_BYTES
+
+LOCK_WAIT_S = 2.0
+"""How long a program's first try waits for the lock, which an ending program may still hold."""
+LOCK_POLL_S = 0.02
 
 
 class LocalDirectory:
-    """The directory of local tags, while this process has its lock."""
+    """The directory of local tags, as the embedded node of the process `program` uses it.
 
-    def __init__(self, root: Path) -> None:
-        self.root = root
-        self._marker = root / local_tags.MARKER
-        self._is_announced = False
-
-    @property
-    def has_tags(self) -> bool:
-        return self._marker.stat().st_size > 0
-
-    def note_change(self) -> None:
-        """Protect the directory from being emptied, before the first change of a tag."""
-        if self._is_announced:
-            return
-        if not self.has_tags:
-            with self._marker.open("w", encoding="utf-8") as file:
-                file.write(local_tags.HAS_TAGS)
-                file.flush()
-                sync_descriptor(file.fileno())
-            sync_directory(self.root)
-        self._is_announced = True
-        with contextlib.suppress(OSError, ValueError):  # A closed stream must not fail the change.
-            sys.stderr.write(f"peerdisco: without a cluster, tags are stored in {self.root}\n")
-
-    def clear_if_unused(self) -> None:
-        """Delete the node's data, unless a tag was ever changed."""
-        if self.has_tags:
-            return
-        for entry in self.root.iterdir():
-            if entry.is_dir() and not entry.is_symlink():
-                shutil.rmtree(entry, ignore_errors=True)
-            elif entry.name not in (LOCK_FILE, FORMAT_FILE, local_tags.MARKER):
-                entry.unlink()
-
-
-@contextlib.contextmanager
-def claim_local_directory(*, is_asked_for: bool) -> Iterator[LocalDirectory]:
-    """Lock the directory of local tags for the `with` block.
-
-    Raises ConfigurationError or OSError with the reason why this program cannot have it.
+    `is_asked_for` ignores the machine's own node.
     """
-    if not is_asked_for and (own_node := local_tags.find_own_node()):
-        raise ConfigurationError(
-            f"this machine's node is stopped, and its tags are in {own_node}. Start that node, or "
-            f"set PEERDISCO={local_tags.PEER} to keep separate tags without a node"
-        )
-    root = local_tags.directory()
-    with contextlib.ExitStack() as stack:
-        try:
-            stack.enter_context(claim_directory(root))
-        except DirectoryInUse as error:
-            raise ConfigurationError(
-                f"another program (process id {error.owner}) is using the tags in {root}. Wait "
-                "until it has ended, or run `peerdisco` to start a node that programs can share"
-            ) from None
-        except ConfigurationError as error:
-            reason = str(error).partition(". ")[0]  # The remaining advice is for a daemon.
-            raise ConfigurationError(
-                f"of this error: {reason}. Set XDG_STATE_HOME to a folder that you can write"
-            ) from None
-        marker = root / local_tags.MARKER
-        if not marker.exists():
-            if (root / "identity").exists():
-                raise ConfigurationError(
-                    f"{root} now belongs to a node that is stopped. Start that node with "
-                    f"`peerdisco --data {root}`"
+
+    def __init__(self, program: int, *, is_asked_for: bool) -> None:
+        self.root = local_tags.directory()
+        self._program = program
+        self._is_asked_for = is_asked_for
+        self._marker = self.root / local_tags.MARKER
+        self._claim: contextlib.ExitStack | None = None
+        self._wait_s = LOCK_WAIT_S
+        self._has_changed = False
+
+    def share_identity(self, private: Path) -> None:
+        """Give a new private directory the same identity as this directory, if that is possible.
+
+        A node can move its jobs here only if it keeps its identity. Raises OSError if `private`
+        cannot be written.
+        """
+        make_private((private / KEY_PATH).parent)
+        for path, size in ((SECRET_PATH, SECRET_BYTES), (KEY_PATH, KEY_BYTES)):
+            save_text(private / path, secrets.token_hex(size))
+        if not os.path.exists(self.root / KEY_PATH):
+            self.lock(private)  # This creates the directory, with that identity.
+            self.unlock()
+        with contextlib.suppress(OSError):
+            if self._marker.exists():
+                _copy_identity(self.root, private)
+
+    def lock(self, private: Path) -> str:
+        """Lock the directory for the node in `private`, or return the reason why that fails."""
+        if self._claim is not None:
+            return ""
+        if not self._is_asked_for and (own_node := local_tags.find_own_node()):
+            return (
+                f"this machine's node is stopped, and its tags are in {own_node}. Start that "
+                f"node, or set PEERDISCO={local_tags.PEER} to keep separate tags without a node"
+            )
+        deadline = time.monotonic() + self._wait_s
+        while True:
+            try:
+                with contextlib.ExitStack() as stack:
+                    stack.enter_context(claim_directory(self.root, self._program))
+                    refusal = self._check_identity(private)
+                    self._claim = None if refusal else stack.pop_all()
+                    return refusal
+            except DirectoryInUse as error:
+                if time.monotonic() >= deadline:
+                    self._wait_s = 0
+                    return (
+                        f"another program (process id {error.owner}) is using the tags in "
+                        f"{self.root}. Wait until it has ended, or run `peerdisco` to start a "
+                        "node that programs can share"
+                    )
+                time.sleep(LOCK_POLL_S)  # noqa: TID251 - The node serves only the waiting program.
+            except (PeerdiscoError, OSError) as error:
+                reason = str(error).partition(". ")[0]  # The remaining advice is for a daemon.
+                return (
+                    f"of this error: {reason}. Correct it, or set XDG_STATE_HOME to another folder"
                 )
-            marker.touch()
-        directory = LocalDirectory(root)
-        directory.clear_if_unused()
-        stack.callback(directory.clear_if_unused)
-        yield directory
+
+    def _check_identity(self, private: Path) -> str:
+        key = self.root / KEY_PATH
+        if not self._marker.exists():
+            if key.parent.exists():
+                return (
+                    f"{self.root} now belongs to a node that is stopped. Start that node with "
+                    f"`peerdisco --data {self.root}`"
+                )
+            self._marker.touch()
+        if not key.exists():
+            _copy_identity(private, self.root)
+        if key.read_bytes() != (private / KEY_PATH).read_bytes():
+            return f"{self.root} was replaced after this program had started. Run the program again"
+        return ""
+
+    def unlock(self) -> None:
+        if self._claim is not None:
+            self._claim.close()
+            self._claim = None
+
+    def note_change(self) -> bool:
+        """Record that the directory has tags, and return True for this program's first change."""
+        if self._has_changed:
+            return False
+        save_text(self._marker, local_tags.HAS_TAGS)
+        sync_directory(self.root)
+        self._has_changed = True
+        return True
+
+
+def _copy_identity(source: Path, target: Path) -> None:
+    make_private((target / KEY_PATH).parent)
+    for path in (SECRET_PATH, KEY_PATH):  # The key shows that the identity is complete.
+        save_text(target / path, (source / path).read_text())
+        (target / path).chmod(0o600)
 
 
 def adopt_local_tags(root: Path) -> None:
@@ -101,7 +134,11 @@ def adopt_local_tags(root: Path) -> None:
 
 
 def take_over(root: Path) -> None:
-    """Keep embedded nodes away from a claimed directory, because a daemon may join a cluster."""
-    with contextlib.suppress(FileNotFoundError):
+    """Clean up after the programs that have used a claimed directory, and keep later ones away.
+
+    The marker is gone before the daemon runs, so a daemon's own jobs are never removed.
+    """
+    if (root / local_tags.MARKER).exists():
+        asyncio.run(leftovers.clean_up(root))
         (root / local_tags.MARKER).unlink()
         sync_directory(root)

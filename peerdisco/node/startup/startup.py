@@ -52,8 +52,10 @@ class DirectoryInUse(ConfigurationError):
 
 
 @contextlib.contextmanager
-def claim_directory(root: Path) -> Iterator[None]:
+def claim_directory(root: Path, owner: int = 0) -> Iterator[None]:
     """Lock the data directory for the `with` block, and create or migrate it as necessary.
+
+    `owner` is the process ID that others are told, if that is not the ID of this process.
 
     Raises ConfigurationError if the directory is inaccessible, contains unrelated files, has an
     unsupported format, or is in use by another node.
@@ -65,13 +67,11 @@ def claim_directory(root: Path) -> Iterator[None]:
             _check_format(root)
             lock = os.open(root / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
             stack.callback(os.close, lock)
-            _lock(root, lock)
-            # A forked child of an embedded node's program would otherwise keep the lock.
-            stack.callback(fcntl.flock, lock, fcntl.LOCK_UN)
+            _lock(root, lock, owner or os.getpid())
             for number in range(_check_format(root), FORMAT):
                 STEPS[number](root)
-                _save(root / FORMAT_FILE, f"peerdisco {number + 1}\n")
-            _save(root / FORMAT_FILE, f"peerdisco {FORMAT}\n")
+                save_text(root / FORMAT_FILE, f"peerdisco {number + 1}\n")
+            save_text(root / FORMAT_FILE, f"peerdisco {FORMAT}\n")
         except OSError as error:
             kind = UnwritableDirectory if error.errno in DISK_FAULTS else ConfigurationError
             raise kind(
@@ -92,17 +92,16 @@ def _make_directory(root: Path) -> None:
             sync_directory(directory.parent)
 
 
-def _lock(root: Path, lock: int) -> None:
+def _lock(root: Path, lock: int, process: int) -> None:
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         owner = os.pread(lock, 20, 0).decode(errors="replace").strip() or "unknown"
         raise DirectoryInUse(root, owner) from None
-    os.truncate(lock, 0)
-    os.pwrite(lock, str(os.getpid()).encode(), 0)
+    os.truncate(lock, os.pwrite(lock, str(process).encode(), 0))
 
 
-def _save(path: Path, text: str) -> None:
+def save_text(path: Path, text: str) -> None:
     """Replace a small file atomically, so that a full disk cannot destroy the old content."""
     with contextlib.suppress(FileNotFoundError):
         if path.read_text("utf-8", errors="replace") == text:
@@ -153,7 +152,7 @@ def choose_node_name(root: Path, given: str | None) -> str:
     """
     if given:
         name = _make_printable(given)
-        _save(root / NAME_FILE, name)
+        save_text(root / NAME_FILE, name)
         return name
     with contextlib.suppress(FileNotFoundError):
         return _make_printable((root / NAME_FILE).read_text("utf-8", errors="replace").strip())
@@ -167,7 +166,7 @@ def choose_capacity(root: Path, given: int | None) -> int:
     """
     path = root / CAPACITY_FILE
     if given is not None:
-        _save(path, str(given))
+        save_text(path, str(given))
         return given
     if not path.exists():
         return 1
@@ -232,7 +231,7 @@ def choose_ports(root: Path, listen: Address | None, http: Address | None) -> tu
     for _ in range(PORT_TRIES):
         problem = find_busy_port(peer_host, peer, client_host, client)
         if problem is None:
-            _save(root / PORTS_FILE, json.dumps({"peer": peer, "http": client}))
+            save_text(root / PORTS_FILE, json.dumps({"peer": peer, "http": client}))
             return peer, client
         if not is_first_start or (listen and http):
             break

@@ -88,3 +88,32 @@ def test_small_queries_start_the_node_only_when_their_jobs_are_needed(tmp_path):
     assert before == "queries are done"
     assert "started an embedded node" in notice
     assert sorted(entry.name for entry in tmp_path.iterdir()) == ["out", "program.py"]
+
+
+UNTIDY = """
+import logging, os
+logging.basicConfig(level=logging.DEBUG)
+import peerdisco
+
+report = open("report.txt", "w")
+def keeps_the_globals_in_a_cycle(): pass
+peerdisco.connect(":embedded:")
+os.environ["LATER"] = "set"
+report.write(*peerdisco.map(lambda name: os.environ[name], ["LATER"], peer=":embedded:"))
+"""
+
+
+@pytest.mark.ci
+def test_the_node_leaves_the_programs_logging_and_open_files_alone(tmp_path):
+    done = subprocess.run(
+        [sys.executable, "-c", UNTIDY],
+        capture_output=True,
+        cwd=tmp_path,
+        env={**os.environ, "HOME": str(tmp_path)},
+        text=True,
+        timeout=60,
+        check=True,
+    )
+    [line] = done.stderr.splitlines()
+    assert "started an embedded node" in line
+    assert (tmp_path / "report.txt").read_text() == "set"

@@ -1,5 +1,6 @@
 """Where the kernel does not tell users apart, a file that only one of them reads does."""
 
+import asyncio
 import stat
 
 import pytest
@@ -9,7 +10,8 @@ from peerdisco.client.errors import Refused
 from peerdisco.client.target import Target
 from peerdisco.client.transport.session import Session
 from peerdisco.host.local_tokens import publish_token, read_local_token
-from peerdisco.node.startup.embedded import start_temporary
+from peerdisco.host.machine import host_machine
+from peerdisco.node.startup.local_node import configure_alone, run_during
 from peerdisco.security.socket_owner import SocketOwners
 
 pytestmark = pytest.mark.ci
@@ -39,13 +41,16 @@ def test_programs_use_the_local_token_without_configuration(home, monkeypatch):
     """As on macOS: nothing is known of any connection."""
 
     monkeypatch.setattr(SocketOwners, "from_own_user", lambda *_: False)
-    node = start_temporary()
-    try:
+
+    def use(node):
         cluster = Cluster(Session(Target((node.http_address,))))
         assert ["embedded"] == [member.name for member in cluster.members()]
         cluster.session.close()
         monkeypatch.setenv("HOME", str(home / "another"))
         with pytest.raises(Refused, match="--trust-local-users"):
             Cluster(Session(Target((node.http_address,)))).members()
-    finally:
-        node.close()
+
+    with host_machine(home / "node", durable=False) as machine:
+        asyncio.run(
+            run_during(machine, configure_alone(), lambda node: asyncio.to_thread(use, node))
+        )

@@ -3,6 +3,7 @@
 import base64
 import http.client
 import os
+import subprocess
 import sys
 import tarfile
 from collections.abc import Callable, Iterator
@@ -19,7 +20,6 @@ from peerdisco.client.target import parse_target
 from peerdisco.client.transport.session import Session
 from peerdisco.demo.nodes import DaemonProcess, join_token_of
 from peerdisco.errors import PeerdiscoError
-from peerdisco.node.startup.embedded import start_temporary
 from peerdisco_common.addresses import Address
 from tests.peerdisco.end_to_end.conftest import ForkedDaemon, forked_daemons
 from tests.peerdisco.users import NOBODY, connecting_as, needs_root
@@ -119,12 +119,13 @@ def test_a_task_can_use_its_node(node: DaemonProcess) -> None:
 
 @needs_root
 def test_an_embedded_node_serves_only_the_user_of_its_program() -> None:
-    node = start_temporary()
-    try:
-        assert 200 == ask(node.http_address, "/api/v1/members", user=0)
-        assert 401 == ask(node.http_address, "/api/v1/members")
-    finally:
-        node.close()
+    program = "import peerdisco; print(peerdisco.connect(':embedded:').session.addresses[0][1])"
+    command = [sys.executable, "-uc", f"{program}; input()"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        address = ("127.0.0.1", int(process.stdout.readline()))
+        assert 200 == ask(address, "/api/v1/members", user=0)
+        assert 401 == ask(address, "/api/v1/members")
+        process.communicate(b"\n")
 
 
 @needs_root
