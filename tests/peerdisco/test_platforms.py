@@ -57,7 +57,7 @@ def test_an_outdated_library_is_reported_before_its_import(tmp_path):
 
 AS_ON_A_MAC = """
 import sys, types
-if "peerdisco.worker" in sys.orig_argv:
+if {"peerdisco.worker", "peerdisco.node.startup.embedded_process"} & set(sys.orig_argv):
     from peerdisco.worker.process import task
     task.sys = types.SimpleNamespace(**vars(sys) | {"platform": "darwin"})
 """

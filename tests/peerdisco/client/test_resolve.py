@@ -14,11 +14,11 @@ from peerdisco.client import NoCluster, embedded, resolve
 def listener(monkeypatch):
     """Listens where a node of this machine would."""
 
-    def start(**_):
+    def start(*_):
         raise AssertionError("an embedded node, although there may be one")
 
     monkeypatch.setenv(resolve.VARIABLE, "")
-    monkeypatch.setattr(embedded, "start", start)
+    monkeypatch.setattr(embedded, "EmbeddedSession", start)
     with socket.create_server(("127.0.0.1", 0)) as server:
         monkeypatch.setattr(resolve, "LOCAL", server.getsockname())
         resolve._default.cache_clear()
