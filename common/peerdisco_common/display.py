@@ -118,8 +118,13 @@ def listed_name(job: JobSummary) -> str:
 
 
 def shows_text(job: JobSummary, text: str) -> bool:
-    """Return True if a job's listed name or its reason contains `text`, ignoring case."""
-    return text.casefold() in f"{listed_name(job)} {job.reason}".casefold()
+    """Return True if a job's name, as any list shows it, or its reason contains `text`.
+
+    Case and the amount of white space are ignored.
+    """
+    start, at, suffix = job.name.partition("@")
+    shown = f"{listed_name(job)} {job.reason} {start} {job.function or job.subject}{at}{suffix}"
+    return " ".join(text.casefold().split()) in " ".join(shown.casefold().split())
 
 
 def failed_items(job: JobSummary) -> int:

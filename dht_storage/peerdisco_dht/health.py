@@ -97,9 +97,12 @@ class Health:
     async def copies(self, blobs: Sequence[str], attributes: Mapping[str, str]) -> Copies:
         """Count the existing copies of `blobs`, and the copies that there should be.
 
-        The required number comes from `attributes`, the attributes of the blobs' tag.
+        The required number comes from `attributes`, the attributes of the blobs' tag. As in the
+        cluster's status, the copies on faulty nodes do not count.
         """
-        return await count_copies(self._context, blobs, attributes)
+        return await count_copies(
+            self._context, blobs, attributes, nodes=self._context.members.usable()
+        )
 
     async def is_drained(self) -> bool | None:
         """Return True if this node has moved all its data to other nodes, and False if not yet.

@@ -213,7 +213,12 @@ def _confirm(jobs: Sequence[JobSummary]) -> None:
         click.echo(escape_line(f"  {listed_name(job)}  {state}  {job.owner}"), err=True)
     if len(jobs) > SHOWN_MAX:
         click.echo(f"  and {len(jobs) - SHOWN_MAX:,} older ones; --dry-run lists all", err=True)
-    click.confirm(f"Purge {_describe_amount(jobs)}? This cannot be undone.", abort=True, err=True)
+    click.confirm(
+        f"Purge {_describe_amount(jobs)}? This deletes their results, their printed output and "
+        "the files that they have left, and cannot be undone.",
+        abort=True,
+        err=True,
+    )
 
 
 def _describe_amount(jobs: Sequence[JobSummary]) -> str:

@@ -116,12 +116,15 @@ def parquet_tables(file: BinaryIO, batch_rows: int) -> Iterator[Any]:
     Threads are disabled, because they would share the single connection to the node.
     """
     from peerdisco.dataflow.columns.parquet_file import ParquetFile
+    from peerdisco.dataflow.columns.range_index import range_index, with_index
     from peerdisco.dataflow.columns.tables import as_table
 
     source = ParquetFile(file, buffer_size=READ_BYTES, pre_buffer=False)
     if not source.metadata.num_rows:
         yield as_table(source.schema_arrow.empty_table())
-    yield from map(as_table, source.iter_batches(batch_rows, use_threads=False))
+    batches = source.iter_batches(batch_rows, use_threads=False)
+    index = range_index(source.schema_arrow, lambda: source.metadata.num_rows)
+    yield from map(as_table, with_index(batches, index) if index else batches)
 
 
 def _records(files: Iterable[BinaryIO]) -> Iterator[Any]:

@@ -4,6 +4,7 @@ A file may lack columns, and may have narrower types. It may not add a column or
 """
 
 import time
+from contextlib import suppress
 
 import pyarrow as pa
 from msgspec.structs import replace
@@ -57,11 +58,7 @@ def _check_footer(
         if field.name not in schema.names:
             raise BadRow(f"the table has no column {field.name!r}")
         expected = schema.field(field.name).type
-        try:
-            fits = expected in (pa.null(), common_column_type(field.name, [expected, field.type]))
-        except BadQuery:
-            fits = False
-        if not fits:
-            raise BadRow(
-                f"its column {field.name!r} is {field.type}, but the table's is {expected}"
-            )
+        with suppress(BadQuery):
+            if expected in (pa.null(), common_column_type(field.name, [expected, field.type])):
+                continue
+        raise BadRow(f"its column {field.name!r} is {field.type}, but the table's is {expected}")

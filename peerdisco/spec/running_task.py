@@ -122,6 +122,7 @@ class TaskFacts:
     setting_up: Callable[[], AbstractContextManager[None]] = nullcontext  # for `per_process`
     has_items: bool = False  # whether it belongs to a job over items
     job_folder: Path | None = None
+    is_profiled: bool = False  # for `row_counts.py`
     counts: dict[str, int] = field(default_factory=dict)
     watcher: RowWatcher | None = None  # for `bad_records.py`
     findings: Findings = ()  # for `findings.py`, like the next

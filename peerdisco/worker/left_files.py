@@ -36,6 +36,7 @@ class KeptFiles:
         with_secrets: The files that are dropped because they contain a secret.
         irregular: The symbolic links, pipes and sockets, which are never opened.
         error: Names the files that should have been kept, but are lost. It is usually empty.
+        spans: The offset and the size of each kept file's data in the archive.
     """
 
     names: list[str] = field(default_factory=list)
@@ -43,6 +44,7 @@ class KeptFiles:
     with_secrets: list[str] = field(default_factory=list)
     irregular: list[str] = field(default_factory=list)
     error: str = ""
+    spans: list[tuple[int, int]] = field(default_factory=list)
 
     def list_notes(self) -> Iterator[str]:
         """Yield a line about each kind of file that is not kept."""
@@ -116,6 +118,8 @@ class FolderWatch:
                         tar.addfile(member, file)
                     self.archived[name] = status.st_size, _hash_start(path, status.st_size)
                     kept.names.append(name)
+                    padded = member.size + -member.size % tarfile.BLOCKSIZE
+                    kept.spans.append((len(FILES_MAGIC) + tar.offset - padded, member.size))
                     kept.size += member.size
         if lost:
             kept.error = f"{FILES_LIMIT}, so these are lost: {list_names(lost[::-1])}"

@@ -69,6 +69,14 @@ def test_the_page_offers_another_node_when_its_node_dies(three, browser):
     browser.click("node-1", "#feed")
     browser.wait_for("The current activity of node-1 is unknown")
     browser.wait_for("node-3 sees no majority: only 1 of 3 nodes")
+    browser.wait_for("no node can be drained, removed or given up")
+    assert browser.script("!document.querySelector('[data-path$=layout]')")
+    refusal = browser.script(
+        "fetch('/api/v1/layout', {method: 'POST', headers: {'Content-Type': 'application/json'},"
+        """ body: '{"action": "give-up", "node": "node-1"}'}).then(response => response.text())"""
+    )
+    assert "node-2: " in refusal
+    assert "peerdisco recover" in refusal
     for path in ("jobs", "data", "storage", "nodes/add", "settings"):
         browser.visit(f"http://{three[2].http}/{path}")
         assert "consider these nodes down" in browser.text

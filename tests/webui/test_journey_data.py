@@ -199,3 +199,24 @@ def test_people_collect_garbage_and_set_a_quota(site, browser, tmp_path):
     browser.click("Remove")
     browser.click("Remove", "dialog")
     browser.wait_for("No quotas")
+
+
+@pytest.mark.ci
+def test_a_quota_counts_an_uploaded_tag_once_and_refuses_a_stray_space(site, browser, tmp_path):
+    browser.visit(f"{site}/storage")
+    browser.script("document.querySelector('#quota select').value = 'owner'")
+    browser.fill("#quota [name=name]", "ann ")
+    browser.fill("#quota [name=tags]", "2")
+    browser.click("Set quota")
+    browser.wait_for("remove the spaces around it")
+    browser.script("document.querySelector('#quota select').value = 'prefix'")
+    browser.fill("#quota [name=name]", "two:")
+    browser.click("Set quota")
+    browser.wait_for("0 of 2")
+    (file := tmp_path / "a.txt").write_text("a\n")
+    for tag, outcome in ("a", "History"), ("b", "History"), ("c", "2 of 2 tags used"):
+        browser.visit(f"{site}/data")
+        drop(browser, file)
+        browser.fill("#target", f"two:{tag}")
+        browser.click("Upload")
+        browser.wait_for(outcome)

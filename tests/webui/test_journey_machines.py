@@ -91,6 +91,7 @@ def test_people_drain_a_node_undo_that_and_remove_it(browser):
         assert ["up", "gone"] == [one.state for one in cluster.layout().nodes]
 
 
+@pytest.mark.ci
 def test_a_dead_node_is_removed_only_if_it_is_lost_for_good(browser):
     with two_nodes() as (first, _):
         cluster = connect(first.address)
@@ -104,7 +105,11 @@ def test_a_dead_node_is_removed_only_if_it_is_lost_for_good(browser):
         assert browser.script("document.querySelector('dialog').open")
         browser.script("document.querySelector('[name=force]').click()")
         browser.click("Remove", "dialog")
-        until(lambda: len(cluster.layout().nodes) == 2)
+        browser.until("location.pathname == '/'")
+        browser.wait_for("Nodes alive\n2\n")
+        browser.visit(f"http://{first.address}/jobs")
+        assert "is dead" not in browser.text
+        assert len(cluster.layout().nodes) == 2
 
 
 def test_a_node_is_given_up_after_its_dialog_has_said_what_may_be_lost(browser):

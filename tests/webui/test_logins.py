@@ -79,7 +79,7 @@ async def test_the_cookie_is_limited_to_this_node_and_hidden_from_scripts(person
     async with person.post("/api/v1/login", headers=headers) as response:
         (cookie,) = response.cookies.values()
         assert cookie.key == f"peerdisco-{response.url.port}"
-    assert (True, "Lax", "/", "43200") == (
+    assert (True, "Lax", "/", "648000") == (
         cookie["httponly"], cookie["samesite"], cookie["path"], cookie["max-age"],
     )  # fmt: skip
     assert not cookie["domain"]

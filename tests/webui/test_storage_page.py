@@ -57,7 +57,7 @@ async def test_the_worst_disks_come_first_and_all_work_shows_its_progress(web, m
     assert ["n7", "n199"] == re.findall('<tr id="disk-([^"]+)"', html)[:2]
     assert "%" not in html.partition('id="disk-n7"')[2].partition("</tr>")[0], "nobody knows it"
     assert HOSTILE not in html
-    assert "mended" not in html
+    assert "mended: the scrub found 1 damaged copy, which was replaced" in html
     for words in (
         "Show all 200 nodes",
         ">full<",

@@ -255,6 +255,11 @@ def _as_api_error(request: web.Request, error: Exception) -> ApiError:
         return error
     if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
         return StorageFull("the disk of this node is full; nothing was stored")
+    if isinstance(error, OSError) and (error.filename or error.errno in (errno.EPERM, errno.EIO)):
+        return Unavailable(
+            f"this node cannot use its data directory ({error.strerror}). Use another node, and "
+            "see `peerdisco status`"
+        )
     if isinstance(error, OSError):
         return Unavailable(str(error) or type(error).__name__)
     log.error(f"request_failed method={request.method} path={request.path}", exc_info=error)
@@ -273,7 +278,7 @@ async def _build_error_response(
     is_page = not request.path.startswith("/api/") or request.path.endswith("/download")
     wants_page = is_page and "text/html" in request.headers.get(hdrs.ACCEPT, "")
     if wants_page and isinstance(error, Unauthorized):
-        return await frame.login_needed(request)
+        return await frame.login_needed(request, error)
     # The error page has the common layout, which shows data about the cluster.
     may_read = request.get(GRANTED, Access.PUBLIC) >= Access.READ or (
         not isinstance(error, Unauthorized | Forbidden) and guard.authorize(request) >= Access.READ

@@ -22,6 +22,8 @@ LINK_LIFE_S = 600.0
 LINKS_MAX = 1000
 """The maximum number of login links that a node stores, used or not. The oldest are dropped."""
 SESSION_LIFE_S = 12 * 3600.0
+EXPIRED_COOKIE_S = 7 * 86400.0
+"""How long a cookie outlives the token of its link, so that the node can report the expiry."""
 _TOKEN_BYTES = 18
 
 
@@ -79,7 +81,7 @@ class Logins:
         response.set_cookie(
             session_cookie(request),
             session,
-            max_age=int(link.life_s if link else SESSION_LIFE_S),
+            max_age=int(link.life_s + EXPIRED_COOKIE_S if link else SESSION_LIFE_S),
             httponly=True,
             secure=request.secure,
             samesite="Lax",

@@ -25,6 +25,8 @@ class ErrorExample(View, frozen=True, kw_only=True):
         input: What was being read, when known.
         record: The number of the failing record in the input, from 0; -1 when unknown.
         place: The record's position in its file, such as `line 3,900 of a.csv`, when known.
+        value: The beginning of an item's arguments, which a read-only token does not see.
+        task: The number of the task that has called an item; -1 when unknown.
     """
 
     number: int
@@ -33,6 +35,8 @@ class ErrorExample(View, frozen=True, kw_only=True):
     input: str = ""
     record: int = -1
     place: str = ""
+    value: str = ""
+    task: int = -1
 
 
 class ErrorGroupView(View, frozen=True, kw_only=True):

@@ -25,6 +25,8 @@ class RunView(View, frozen=True, kw_only=True):
         jobs: The names of the jobs that the program has submitted, oldest first.
         purged_jobs: Summaries of the submitted jobs that were deleted at the end of the run.
         files: The number of files that the program has left, and that are kept with the run.
+        listed_files: The names and sizes of up to 100 of these files, the smallest first. It is
+            empty for a read-only token.
     """
 
     attempts: int = 0
@@ -32,6 +34,7 @@ class RunView(View, frozen=True, kw_only=True):
     jobs: tuple[str, ...] = ()
     purged_jobs: tuple[PurgedJob, ...] = ()
     files: int = 0
+    listed_files: tuple[tuple[str, int], ...] = ()
 
 
 class OutputChunkView(View, frozen=True, kw_only=True):

@@ -163,12 +163,18 @@ class Quotas:
         return [quota for quota in self._table.items if quota.query.covers(tag, owner)]
 
     async def admit(
-        self, quotas: Sequence[Quota], *, size: int = 0, tags: int = 0, named: Sequence[str] = ()
+        self,
+        quotas: Sequence[Quota],
+        *,
+        size: int = 0,
+        tags: int = 0,
+        named: Sequence[str] = (),
+        is_trial: bool = False,
     ) -> None:
         """Check that a write fits within `quotas`, and add it to their usage.
 
         The write stores `size` bytes and creates `tags` new tags. Raises OverQuota if it does not
-        fit.
+        fit. With `is_trial`, the write is only checked, and is not added to the usage.
 
         `named` lists existing blobs that the write adds to a tag. Their sizes count too, except
         against a quota whose usage already includes them.
@@ -186,7 +192,7 @@ class Quotas:
             used_tags = count.used.tags + count.tags_since
             if refusal := quota.explain_refusal(used_bytes, used_tags, new_bytes, tags):
                 raise OverQuota(refusal)
-        for _, count, new_bytes in more:
+        for _, count, new_bytes in () if is_trial else more:
             count.bytes_since += new_bytes
             count.tags_since += tags
             count.blobs_since |= dict.fromkeys(sizes)

@@ -40,6 +40,7 @@ WITH_BLOBS = 0
 AUTOMATIC = 0
 """The value of `requested` that lets the cluster's size decide the number of register replicas."""
 CAPACITY_MAX = 64
+DISMISSED_MAX = 64
 PREVIOUS_MAX = 8
 """Maximum number of old placements that may wait for their handover at the same time."""
 
@@ -175,6 +176,8 @@ class Layout(Message, frozen=True, array_like=True):
             `replicas` is larger, that number applies.
         requested: The value of `register_replicas` that an operator has asked for. It is applied
             while there are enough nodes, and all of them support it.
+        dismissed: The last nodes that an operator has removed while they were down. This only keeps
+            the status from reporting them as dead.
     """
 
     epoch: int = 0
@@ -187,6 +190,7 @@ class Layout(Message, frozen=True, array_like=True):
     register_replicas: int = WITH_BLOBS
     requested: int = AUTOMATIC
     forgetting: Forgetting = Forgetting()
+    dismissed: tuple[str, ...] = ()
 
     @property
     def placement(self) -> Placement:
@@ -243,6 +247,7 @@ class RemoveNodes(Message, frozen=True, array_like=True, tag="remove"):
     """A command that removes nodes from the layout. They may be added again if they return."""
 
     ids: tuple[str, ...]
+    is_by_operator: bool = False
 
 
 class GiveUp(Message, frozen=True, array_like=True, tag="give-up"):
@@ -360,6 +365,11 @@ def change(layout: Layout, command: Command) -> LayoutChange:
             return _change_placement(layout, (*kept, *nodes))
         case RemoveNodes(ids):
             kept = tuple(node for node in layout.nodes if node.id not in ids)
+            if kept != layout.nodes:
+                others = (node for node in layout.dismissed[-DISMISSED_MAX:] if node not in ids)
+                layout = msgspec.structs.replace(
+                    layout, dismissed=(*others, *(ids if command.is_by_operator else ()))
+                )
             return _change_placement(layout, kept)
         case GiveUp(ids):
             return _give_up(layout, ids)

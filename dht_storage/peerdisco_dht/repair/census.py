@@ -39,18 +39,20 @@ async def count_copies(
     enough: int = 0,
     *,
     checks_files: bool = False,
+    nodes: Sequence[NodeId] = (),
 ) -> Copies:
     """Ask the live nodes how many copies they have of up to BATCH_MAX distinct blobs.
 
     `attributes` are those of the blobs' tag, and set the wanted number of copies. Nodes outside a
     blob's replica set are searched only if it has fewer than `enough` copies, which
     defaults to the wanted number. With `checks_files`, the nodes do not just trust their indexes.
+    If `nodes` are given, only their copies count.
     """
     assert len(blobs) <= BATCH_MAX
     sets = ReplicaSets(context.layouts)
     replicas = replicas_of(attributes)
     wanted = sets.count(replicas)
-    alive = set(context.members.alive())
+    alive = set(nodes or context.members.alive())
     assigned_nodes = {blob: sets.nodes(blob, replicas) for blob in blobs}
     found = dict.fromkeys(blobs, 0)
     silent: set[NodeId] = set()

@@ -9,6 +9,7 @@ import re
 import shutil
 import time
 from collections.abc import Sequence
+from itertools import islice
 from pathlib import Path
 from urllib.parse import quote, unquote
 
@@ -32,6 +33,8 @@ from peerdisco.worker.left_files import FolderWatch
 from peerdisco.worker.process.main_shim import PACK_VARIABLE
 
 REASON_CHARACTERS_MAX = 1000
+FILES_LISTED_MAX = 100
+"""How many of a run's files the web UI names, and offers one by one."""
 FRAMES_MAX = 10
 """How many of the program's innermost frames the error of a run shows."""
 CHECK_DELAY_S = 1.0
@@ -109,7 +112,11 @@ def _keep_files(
     kept = keep_files(cluster, attempt, watch, written, secrets)
     for note in kept.list_notes():
         output.note(note)
-    markers = [f"{run_logs.FILES}{len(kept.names)}"]
+    listed = islice(zip(kept.names, kept.spans, strict=True), FILES_LISTED_MAX)
+    markers = [
+        f"{run_logs.FILES}{len(kept.names)}",
+        *(f"{run_logs.FILES}{at}:{size}:{quote(os.fsencode(name))}" for name, (at, size) in listed),
+    ]
     if kept.error:
         error = f"its {kept.error}. {run_logs.FILES_ADVICE}"
         output.note(f"the program has ended, but {error}")

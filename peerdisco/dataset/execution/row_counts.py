@@ -1,7 +1,8 @@
 """Counting of the rows that operators produce, for the plan that the job's page shows.
 
 Only sources and the last step before an exchange are counted. Other steps usually run inside a
-fused SQL statement, where counting would cost time.
+fused SQL statement, where counting would cost time. With `profile=True`, SQL steps are not fused,
+and each is counted.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

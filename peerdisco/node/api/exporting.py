@@ -20,7 +20,6 @@ import msgspec
 from aiohttp import HttpVersion11, hdrs, web
 
 from peerdisco.machine import Exporter, StartExporter
-from peerdisco.node.api.failures import translate_storage_errors
 from peerdisco.node.api.jobs.outputs import RECOMPUTING, OutputsApi, ReadSegment
 from peerdisco.node.api.storage.blobs import BlobsApi, build_download_headers
 from peerdisco.node.runner.config import ExportConfig
@@ -221,9 +220,8 @@ class ExportRunner:
 
     async def check(self, export_input: ExportInput) -> None:
         """Run an export that has no output. Raises NotConvertible if the exporter refuses it."""
-        with translate_storage_errors(export_input.what):
-            async with self._acquire_download_slot():
-                await self._run_exporter(export_input, lambda _: asyncio.sleep(0))
+        async with self._acquire_download_slot():
+            await self._run_exporter(export_input, lambda _: asyncio.sleep(0))
 
     @asynccontextmanager
     async def _acquire_download_slot(self) -> AsyncIterator[None]:

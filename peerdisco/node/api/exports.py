@@ -544,8 +544,7 @@ def _build_listing(entries: Sequence[Sequence[str]], attributes: Mapping[str, st
 
 def _name_file(file: StoredFile) -> str:
     """Return the name by which users know a file, or "" if it has none."""
-    (uploaded,) = stored_files(map(as_uploaded, file.entries))
-    return str(uploaded.name or "")
+    return str(next(stored_files(map(as_uploaded, file.entries))).name or "")
 
 
 def _are_parts_of_one_output(files: Sequence[StoredFile]) -> bool:

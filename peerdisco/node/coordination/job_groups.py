@@ -473,8 +473,11 @@ class JobGroups:
         return await next_report(lambda: self._serve_list(node, request))
 
     async def _serve_list(self, _node: str, _request: Nothing) -> JobSummaries:
-        statuses = [self._find_listed_status(hosted) for hosted in self._hosted.values()]
-        jobs = [job_summary(status) for status in statuses if status]
+        jobs = [
+            job_summary(status, hosted.replica.state.spec)
+            for hosted in self._hosted.values()
+            if (status := self._find_listed_status(hosted))
+        ]
         unopened = (name.removeprefix(PREFIX) for name in self._unopened)
         jobs += [
             ListedJob(name=job, owner="", status=JobPhase.ACTIVE, submitted=0.0) for job in unopened

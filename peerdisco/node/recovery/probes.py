@@ -200,6 +200,8 @@ class Probes:
             return
         if findings.own and findings.own != self._announced.own:
             logger.warning("node_faulty cause=%r", findings.own)
+        if self._announced.own and not findings.own:
+            logger.info("node_mended cause=%r", self._announced.own)
         for peer in (*findings.unreached, *findings.unheard):
             if peer not in (*self._announced.unreached, *self._announced.unheard):
                 logger.warning("peer_unreachable peer=%s error=%r", peer, self._unreached[-1][peer])

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from peerdisco.node.status.facts import FACTS_KEY, LOAD_KEY, facts_of, load_of
+from peerdisco.node.status.faults import own_fault
 from peerdisco.node.status.pauses import PAUSE_KEY, pause_of
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.plural import plural
@@ -39,6 +40,7 @@ class _MemberSnapshot(NamedTuple):
     paused: str
     space: str
     is_drained: bool
+    fault: str
 
 
 _SILENCE = ("suspect", "dead")
@@ -180,7 +182,13 @@ def _take_snapshot(member: Member, before: _MemberSnapshot | None) -> _MemberSna
         disk = disk if LOAD_KEY in member.metadata else (before.space, before.is_drained)
         paused = paused if PAUSE_KEY in member.metadata else before.paused
     return _MemberSnapshot(
-        member.state, member.generation, facts.version, facts.slots, paused, *disk
+        member.state,
+        member.generation,
+        facts.version,
+        facts.slots,
+        paused,
+        *disk,
+        own_fault(member),
     )
 
 
@@ -198,6 +206,12 @@ def _list_changes(
         yield _EventText("paused", f"is {reason}", Level.WARNING)
     if before.paused and not now.paused:
         yield _EventText("resumed", "takes tasks again", Level.GOOD)
+    if now.fault != before.fault:
+        yield (
+            _EventText("faulty", f"is faulty: {now.fault}", Level.DANGER)
+            if now.fault
+            else _EventText("mended", "is no longer faulty", Level.GOOD)
+        )
     if now.is_drained and not before.is_drained:
         yield _EventText("drained", "is drained: it holds nothing, and can be stopped", Level.GOOD)
     if now.space != before.space and now.space in _SPACE:

@@ -46,6 +46,7 @@ class Example(Message, frozen=True, array_like=True):
         number: The number of the task, or of the item.
         input: The display name of what was being read.
         record: The number of the record in that input, from 0; -1 when unknown.
+        value, task: For an item, the beginning of its arguments, and the task that has called it.
     """
 
     number: int
@@ -54,6 +55,8 @@ class Example(Message, frozen=True, array_like=True):
     input: str = ""
     record: int = -1
     place: str = ""  # as in `TaskError`
+    value: str = ""
+    task: int = -1
 
 
 class ErrorGroup(Message, frozen=True, array_like=True):
@@ -91,9 +94,9 @@ def create_group(failing: Failing, example: Example, traceback: str = "") -> Err
     )
 
 
-def locate_group(group: ErrorGroup, stage: str, node: str, at: float) -> ErrorGroup:
+def locate_group(group: ErrorGroup, stage: str, node: str, at: float, task: int = -1) -> ErrorGroup:
     """Add the stage, node and time of an attempt to a group of its errors."""
-    examples = tuple(replace(example, node=node) for example in group.examples)
+    examples = tuple(replace(example, node=node, task=task) for example in group.examples)
     nodes = ((node, group.count),)
     return replace(group, examples=examples, stage=stage, nodes=nodes, first_at=at, last_at=at)
 

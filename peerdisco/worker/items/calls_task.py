@@ -105,6 +105,7 @@ class CallsTask(ItemsTask):
         return function, arguments
 
     def _add_call(self, call: Call, results: ResultWriter) -> bool:
+        self._arguments = call.arguments() if call.error is not None or call.is_failure else ()
         if call.error is not None:
             return self._add_outcome(Raised(call.error), results)
         if call.pickled is None:

@@ -29,6 +29,7 @@ from peerdisco.spec.reports.error_groups import (
     with_group,
 )
 from peerdisco.spec.reports.timing import Phase
+from peerdisco.worker.failed_record import VALUE_CHARACTERS_MAX, record_text
 from peerdisco.worker.failure import (
     add_note,
     is_transient,
@@ -93,6 +94,8 @@ class ItemsTask(Task):
         self._function: Any = None
         self._has_failed: Callable[[Any], bool] | None = None
         self._done = 0
+        self._arguments: tuple[Any, ...] = ()
+        """The arguments of the item whose outcome is added next, for the report of an error."""
 
     @property
     def records_in(self) -> int:
@@ -180,16 +183,16 @@ class ItemsTask(Task):
                 return
 
     def _call(self, entry: Entry | KeptResult) -> Any:
-        if isinstance(entry, tuple):
-            return self._function(*entry)
-        if isinstance(entry, bytearray):
-            return self._function(*pickle.loads(entry))  # noqa: S301 - it runs the job's code anyway
+        self._arguments = ()
+        if isinstance(entry, tuple | bytearray):
+            self._arguments = entry if isinstance(entry, tuple) else pickle.loads(entry)  # noqa: S301 - it runs the job's code anyway
+            return self._function(*self._arguments)
         if isinstance(entry, KeptResult):
             for name, count in entry.counters:
                 current.Task.counts[name] = current.Task.counts.get(name, 0) + count
             return entry.value if entry.pickled is None else entry
         try:
-            function, arguments, keywords = self._loader.call_in(entry)
+            function, self._arguments, keywords = self._loader.call_in(entry)
         except InputError as error:
             return Raised(error, fails_task=True)
         except BaseException as error:
@@ -200,12 +203,13 @@ class ItemsTask(Task):
         function = resolve_per_process(function)
         self._loader.loading_s += self._clock.now() - began
         try:
-            return function(*arguments, **keywords) if keywords else function(*arguments)
+            return function(*self._arguments, **keywords or {})
         finally:
             self._loader.restore()
 
     def _add(self, entry: Entry, value: Any, results: ResultWriter) -> bool:
         """Add a call's value or error to the results, and return whether their frame is full."""
+        self._arguments = entry if type(entry) is tuple else self._arguments
         if type(value) is Raised:
             value = self._retry(entry, value, results)
         return self._add_outcome(value, results)
@@ -257,7 +261,16 @@ class ItemsTask(Task):
         return is_full
 
     def _note_error(self, item: int, message: str, trace: str = "") -> None:
-        new = create_group(Failing.ITEM, Example(item, escape_surrogates(message)), trace)
+        shown = ", ".join(record_text(part, VALUE_CHARACTERS_MAX) for part in self._arguments)
+        new = create_group(
+            Failing.ITEM,
+            Example(
+                item,
+                escape_surrogates(message),
+                value=escape_surrogates(shown[:VALUE_CHARACTERS_MAX]),
+            ),
+            trace,
+        )
         self.item_errors = with_group(self.item_errors, new, BATCH_GROUPS_MAX)
 
 

@@ -225,7 +225,12 @@ class Guard:
             if token_of(request) and granted is not Access.PUBLIC:
                 raise _build_access_error(granted, needed)
             if self.authorize.has_expired(token_of(request)):
-                raise Unauthorized(f"the token has expired; {LOG_IN}")
+                raise Unauthorized(
+                    f"the token has expired; {LOG_IN}"
+                    if hdrs.AUTHORIZATION in request.headers
+                    else "Your session has expired. Log in with a new link from "
+                    "`peerdisco token create --web`."
+                )
             raise Unauthorized(LOG_IN if request.secure else f"{LOCAL_USERS}; {LOG_IN}")
         if self.authorize.name_of is not None and (token := token_of(request)):
             request[TOKEN_NAME] = self.authorize.name_of(token)
@@ -244,8 +249,10 @@ class Guard:
         try:
             await self.authorize.confirm(token)
         except Unauthorized, OSError:
-            # A stale cookie must not lock out a local user who needs no token.
-            if hdrs.AUTHORIZATION in request.headers or not self.authorize.trusts(request):
+            # A stale cookie must not lock out a local user who needs no token. An expired one
+            # grants nothing, and `admit` explains that.
+            is_ignored = self.authorize.trusts(request) or self.authorize.has_expired(token)
+            if hdrs.AUTHORIZATION in request.headers or not is_ignored:
                 raise
 
     def _check_host(self, request: web.Request) -> None:

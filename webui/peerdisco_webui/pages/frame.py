@@ -131,9 +131,10 @@ class Frame:
             await self._render("login.html", values), error.status if error else 200
         )
 
-    async def login_needed(self, request: web.Request) -> web.Response:
-        """Return the login page with status 401, for a request that has no session."""
-        response = await self.login(request)
+    async def login_needed(self, request: web.Request, error: ApiError) -> web.Response:
+        """Return the login page with status 401, and say why a session is no longer valid."""
+        has_session = session_cookie(request) in request.cookies
+        response = await self.login(request, error if has_session else None)
         response.set_status(401)
         response.headers[hdrs.WWW_AUTHENTICATE] = BROWSER_CHALLENGE
         return response

@@ -68,6 +68,7 @@ class JobPages:
             "errors": self._load_errors,
             "events": self._load_events,
             "inputs": self._load_inputs,
+            "purge": self._load_purged,
         }
         return (
             route("/jobs", self.jobs),
@@ -144,6 +145,9 @@ class JobPages:
             "is_kept": await self._may_resume(job),
             "report": await self._reports.get(job),
         }
+
+    async def _load_purged(self, _: web.Request, job: JobView) -> Values:
+        return {"run": await load_run(self._views, job.name) if job.program else None}
 
     async def _load_results(self, request: web.Request, job: JobView) -> Values:
         return {"results": await self._load_preview(request, job)}

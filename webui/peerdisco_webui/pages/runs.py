@@ -11,8 +11,9 @@ from peerdisco_common.rest.runs import PurgedJob, RunView
 from peerdisco_webui.ports import Views
 
 JOBS_SHOWN_MAX = 50
-OUTPUT_LINES_MAX = 40
-OUTPUT_BYTES_MAX = 16 << 10
+OUTPUT_CHARACTERS_MAX = 16_000
+OUTPUT_BYTES_MAX = 4 * OUTPUT_CHARACTERS_MAX + 4
+"""Enough for one more character than is shown, which reveals that the output is longer."""
 TIMEOUT_S = 3.0
 BAR_WIDTH = 1000
 BAR_WIDTH_MIN = 4
@@ -21,12 +22,13 @@ BAR_WIDTH_MIN = 4
 class RunReport(NamedTuple):
     """The data for a run's page: its details, its latest output, and the status of its newest jobs.
 
-    A job's status is None if it could not be loaded.
+    A job's status is None if it could not be loaded. `is_cut` tells whether earlier output exists.
     """
 
     details: RunView
     output: str
     jobs: dict[str, JobView | PurgedJob | None]
+    is_cut: bool
 
     @staticmethod
     def place_bar(run: JobView, job: JobView | PurgedJob, now: float) -> tuple[int, int]:
@@ -52,9 +54,11 @@ async def load_run(views: Views, name: str) -> RunReport | None:
     with suppress(ApiError, OSError):
         async with asyncio.timeout(TIMEOUT_S):
             details = await views.runs.details(name)
-            lines = (await views.runs.output_tail(name, OUTPUT_BYTES_MAX)).splitlines()
+            tail = await views.runs.output_tail(name, OUTPUT_BYTES_MAX)
             jobs.update(dict.fromkeys(reversed(details.jobs[-JOBS_SHOWN_MAX:])))
-            report = RunReport(details, "\n".join(lines[-OUTPUT_LINES_MAX:]), jobs)
+            report = RunReport(
+                details, tail[-OUTPUT_CHARACTERS_MAX:], jobs, len(tail) > OUTPUT_CHARACTERS_MAX
+            )
             jobs.update({job.name: job for job in details.purged_jobs if job.name in jobs})
             await each([name for name, job in jobs.items() if job is None], load_job)
     return report

@@ -34,6 +34,7 @@ export async function refresh(headers = {}) {
   if (!problem) renew(fresh);
   failures = problem === SILENT ? failures + 1 : 0;
   showRefusal(problem === SILENT ? "" : problem);
+  document.querySelector("#refusal a").hidden = !fresh.isLoggedOut;
   document.getElementById("silence").hidden = failures < FAILURES_UNTIL_NOTICE;
   if (failures) offer();
   schedule();

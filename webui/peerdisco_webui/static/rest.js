@@ -1,6 +1,7 @@
 // Calls of the REST API.
 
 const TIMEOUT_MS = 60000;
+const EXPIRED = "Your session has expired. Log in again.";
 
 export const SILENT = "The node is not responding.";
 
@@ -31,7 +32,10 @@ async function checked(address, request) {
   if (response.ok) return response;
   // A proxy between here and the node has its own error responses.
   const problem = await response.json().catch(() => null);
-  throw Object.assign(new Error(problem?.detail ?? `${response.status} ${response.statusText}`), { type: problem?.type });
+  // An open page had a session, whose cookie the browser has dropped if the node sees no token.
+  const isLoggedOut = response.status === 401 && problem?.type === "about:blank";
+  const detail = isLoggedOut && problem.detail.includes("authentication required") ? EXPIRED : problem?.detail;
+  throw Object.assign(new Error(detail ?? `${response.status} ${response.statusText}`), { type: problem?.type, isLoggedOut });
 }
 
 function silent() {

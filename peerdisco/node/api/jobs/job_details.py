@@ -134,6 +134,8 @@ class JobDetailsApi:
                     input=_mask_and_shorten(example.input),
                     record=example.record,
                     place=_mask_and_shorten(example.place),
+                    value=_mask_and_shorten(example.value),
+                    task=example.task,
                 )
                 for example in group.examples
             ),

@@ -83,9 +83,13 @@ class RerunApi:
         if new_name and jobpack.NAME.fullmatch(new_name) is None:
             raise errors.BadRequest(f"invalid job name {new_name[:40]!r}")
         caller = caller_of(request)
-        force = query_safety_flag(request, "force")
-        name = request.match_info["name"]
-        submitted = await self.rerun(name, new_name, caller.token, caller.user, force=force)
+        submitted = await self.rerun(
+            request.match_info["name"],
+            new_name,
+            caller.token,
+            caller.user,
+            force=query_safety_flag(request, "force"),
+        )
         return json_response(submitted, status=201)
 
     async def rerun(

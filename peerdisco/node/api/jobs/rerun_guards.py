@@ -2,6 +2,7 @@
 
 from collections.abc import Collection
 from contextlib import suppress
+from itertools import chain
 
 from peerdisco.messages import JobSpec, TableChange
 from peerdisco.node.coordination import NoSuchJob
@@ -49,15 +50,13 @@ class RerunGuards:
         writers = [spec]
         if spec.run:
             _, journal = await self._tags.entries(run_logs.journal_tag(spec.name))
-            names = run_logs.find_markers((urls[0] for urls in journal), run_logs.JOB)
-            for name in names[:JOBS_CHECKED_MAX]:
+            for name in run_logs.find_markers(chain(*journal), run_logs.JOB)[:JOBS_CHECKED_MAX]:
                 with suppress(NoSuchJob):
                     writers.append((await self._jobs.archived(name)).spec or spec)
         since = (await self._jobs.status(spec.name)).submitted
         own = {writer.name[:DETAIL_CHARACTERS_MAX] for writer in writers}
         tables = dict.fromkeys(filter(None, map(_find_replaced_table, writers)))
-        changes = [await self._describe_change(table, own, since) for table in tables]
-        if any(changes):
+        if any(changes := [await self._describe_change(table, own, since) for table in tables]):
             raise errors.Unconfirmed(
                 f"Running {spec.name} again would replace {'; and '.join(filter(None, changes))}."
             )
@@ -66,17 +65,13 @@ class RerunGuards:
         """Describe the last change of a table after that of the `own` jobs, or else return ""."""
         if not is_tag(table):
             return f"rows of {shown(table)}, which keeps no history and may have changed since"
-        try:
+        with suppress(NoSuchTag):
             events = (await self._tags.history(tag_name(table))).events
-        except NoSuchTag:
-            return ""
-        changes = [event for event in events if event.entries or event.removed]
-        if not changes or changes[0].detail in own or events[0].what == "delete":
-            return ""
-        last = changes[0]
-        if last.at <= since and not any(event.detail in own for event in changes):
-            return ""
-        return f"rows of {table}, which {last.by or 'somebody'} changed at {moment(last.at)} UTC"
+            changes = [event for event in events if event.entries or event.removed]
+            is_later = any(event.at > since or event.detail in own for event in changes)
+            if is_later and (last := changes[0]).detail not in own and events[0].what != "delete":
+                return f"rows of {table}, which {last.by} changed at {moment(last.at)} UTC"
+        return ""
 
 
 def _find_replaced_table(spec: JobSpec) -> str:

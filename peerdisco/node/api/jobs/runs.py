@@ -6,9 +6,11 @@ still be alive. `RunsApi.add_fence` keeps the old attempt from changing anything
 
 import asyncio
 import dataclasses
+import re
 from base64 import b64decode
-from collections.abc import Iterable, Iterator
+from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import suppress
+from urllib.parse import unquote
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -16,6 +18,7 @@ from aiohttp import web
 
 from peerdisco.node.api.failures import translate_storage_errors
 from peerdisco.node.api.jobs.jobs import WAIT_S_MAX, JobsApi
+from peerdisco.node.api.storage.blobs import build_download_headers
 from peerdisco.spec.reports import run_logs
 from peerdisco.spec.reports.run_logs import RUN_HEADER, OutputChunk
 from peerdisco_common.codec import BadMessage, decode
@@ -25,7 +28,7 @@ from peerdisco_common.rest.runs import OutputChunkView, OutputPage, PurgedJob, R
 from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_dht import Storage
 from peerdisco_webui.http.parameters import Count, Query, long_poll
-from peerdisco_webui.http.routes import Operation, Route
+from peerdisco_webui.http.routes import BYTES, Operation, Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, query_int, query_seconds
 
@@ -94,6 +97,51 @@ class RunsApi:
         is_last = has_ended and len(records) == len(entries)
         return json_response(OutputPage(chunks=chunks, next=after + len(records), is_last=is_last))
 
+    @Operation(
+        "download_run_output",
+        "GET /api/v1/jobs/{name}/output/download",
+        Access.WRITE,
+        returns="text/plain",
+        errors=(409,),
+    )
+    async def _handle_download_output(self, request: web.Request) -> web.Response:
+        """Download all that a run has printed so far, with both streams in their order."""
+        run = (await self._read_run_status(request.match_info["name"])).name
+        entries = filter(run_logs.is_record, await self._read_log(run_logs.output_tag(run)))
+        body = (chunk.data for entry in entries for chunk in await self._read_record(entry))
+        return web.Response(
+            body=body, content_type="text/plain", headers=build_download_headers(f"{run}.txt")
+        )
+
+    @Operation(
+        "download_run_files",
+        "GET /api/v1/jobs/{name}/files/download",
+        Access.WRITE,
+        parameters=(Query("file", "One of the `listed_files`."),),
+        returns=BYTES,
+        errors=(409,),
+    )
+    async def _handle_download_files(self, request: web.Request) -> web.Response:
+        """Download one file that a run has left, or else all of them as a tar archive."""
+        run = (await self._read_run_status(request.match_info["name"])).name
+        name = request.query.get("file", "")
+        spans = _find_files(await self._read_log(run_logs.output_tag(run)))
+        archives = await self._read_log(run_logs.files_tag(run))
+        if not archives or (name and name not in spans):
+            raise errors.NotFound(f"the run {run} has left no such file")
+        offset, size = spans.get(name, (len(run_logs.FILES_MAGIC), None))
+
+        async def read() -> AsyncIterator[bytes]:
+            async with self._storage.blobs.get(
+                blob_id(archives[-1]), offset=offset, size=size
+            ) as pieces:
+                async for piece in pieces:
+                    yield piece
+
+        return web.Response(
+            body=read(), content_type=BYTES, headers=build_download_headers(name or f"{run}.tar")
+        )
+
     async def details(self, name: str) -> RunView:
         """Describe a program that runs as a job: its child jobs, attempt count and exit status."""
         journal = await self._read_log(run_logs.journal_tag(name))
@@ -104,6 +152,7 @@ class RunsApi:
             jobs=tuple(run_logs.find_markers(journal, run_logs.JOB)),
             purged_jobs=tuple(_find_purged_jobs(journal)),
             files=_find_number(output, run_logs.FILES) or 0,
+            listed_files=tuple((name, size) for name, (_, size) in _find_files(output).items()),
         )
 
     async def output_tail(self, name: str, size: int) -> str:
@@ -194,6 +243,14 @@ class RunsApi:
 
 def _find_number(entries: list[str], marker: str) -> int | None:
     return next(map(int, filter(str.isdecimal, run_logs.find_markers(entries, marker))), None)
+
+
+def _find_files(output: list[str]) -> dict[str, tuple[int, int]]:
+    """Return the offset and the size of each listed file in a run's archive, by its name."""
+    found = (
+        re.fullmatch(rf"{run_logs.FILES}(\d{{1,15}}):(\d{{1,15}}):(.+)", entry) for entry in output
+    )
+    return {unquote(file[3]): (int(file[1]), int(file[2])) for file in found if file}
 
 
 def _find_purged_jobs(journal: list[str]) -> Iterator[PurgedJob]:

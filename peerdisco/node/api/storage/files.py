@@ -136,7 +136,7 @@ class FilesApi:
         if existing not in list(Existing):
             raise BadRequest(f"invalid existing {existing[:40]!r}: use {', '.join(Existing)}")
         with translate_storage_errors(f"tag {tag!r}"):
-            await self._storage.admit(tag, caller.user)
+            await self._storage.admit(tag, caller.user, is_trial=True)
         await self._check_fit(tag, name, caller, may_exist=existing != Existing.REFUSE)
         if query_safety_flag(request, "dry_run"):
             if not query_safety_flag(request, "force"):
@@ -184,8 +184,8 @@ class FilesApi:
     async def _check_not_deleted(self, tag: str, caller: Caller) -> None:
         """Raise Unconfirmed if an upload would take the name of a tag that can be restored."""
         with suppress(NotFound, TagTokenNeeded):
-            events = (await self._tags.history(tag, caller=caller)).events
-            if events and events[0].what == "delete":
+            history = await self._tags.history(tag, caller=caller)
+            if any(event.what == "delete" for event in history.events[:1]):
                 raise Unconfirmed(
                     f"The tag {tag} was deleted, and can still be restored. An upload creates a "
                     "new tag, and removes the name from the list of deleted tags. The old files "

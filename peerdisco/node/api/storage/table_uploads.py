@@ -63,9 +63,10 @@ class TableAwareTags(TagsApi):
         """Read a tag, but omit the entries of a long tag to which files have only been pushed."""
         with suppress(errors.NotFound, errors.TagTokenNeeded):
             tag = await self.tag(name, stale_ok=False, brief=True, caller=caller)
-            is_long = len(tag.urls) < tag.entries
-            events = (await self.history(name, caller=caller)).events if is_long else ()
-            if any(event.what == "replace" or event.kind or event.summary for event in events):
+            if len(tag.urls) < tag.entries and any(
+                event.what == "replace" or event.kind or event.summary
+                for event in (await self.history(name, caller=caller)).events
+            ):
                 return await self.tag(name, stale_ok=False, caller=caller)
             return tag
         return TagView(name=name, version=0)
@@ -83,8 +84,7 @@ class TableAwareTags(TagsApi):
         checked: set[str] = set()
         for _ in range(RACES_MAX):
             tag = await self._read_table(name, caller)
-            samples = await offload(len(tag.urls) << 10, _sample_table, tag.urls)
-            if not samples:
+            if not (samples := await offload(len(tag.urls) << 10, _sample_table, tag.urls)):
                 return None
             added = [_as_part(entry) for entry in change.urls]
             if not samples.keys() <= checked:
@@ -111,7 +111,6 @@ class TableAwareTags(TagsApi):
         entries = (*samples, *added)
         names = tuple(map(_name_of, entries))
         shown = tuple(str(file_name(as_uploaded(entry)) or entry[0]) for entry in added)
-        advice = f"To convert and add its rows, use read(FILE).write('tag://{tag}', mode='append')"
         if not names[0].endswith(".parquet"):
             # The parts of another table have a known format, as when a table is copied in steps.
             if all(parse_part_path(name) and name[-4:] == names[0][-4:] for name in names):
@@ -121,13 +120,14 @@ class TableAwareTags(TagsApi):
                 "and only a Parquet table accepts further rows. Upload to another tag"
             )
         export = Export(len(entries), parts=names, uploaded=shown)
-        sources = [readable(entry)[0] for entry in entries]
         try:
-            await self._get_runner().check(ExportInput("the upload", export, sources, "", ""))
+            await self._get_runner().check(
+                ExportInput("the upload", export, [readable(entry)[0] for entry in entries], "", "")
+            )
         except errors.NotConvertible as error:
-            reason = error.detail.partition(": ")[2]
             raise errors.BadRequest(
-                f"nothing was added to the table {tag!r}, because {reason}. {advice}"
+                f"nothing was added to tag {tag!r}, because {error.detail.partition(': ')[2]}. "
+                f"To convert and add its rows, use read(FILE).write('tag://{tag}', mode='append')"
             ) from None
 
 
@@ -142,8 +142,10 @@ def _sample_table(entries: Entries) -> dict[str, tuple[str, ...]]:
     parts = list(map(parse_part_path, names))
     if not any(parts) or not all(name.endswith(_TABLE_FORMATS) for name in names):
         return {}
-    kinds = (part.kind if part else name for name, part in zip(names, parts, strict=True))
-    return dict(zip(kinds, entries, strict=True))
+    return {
+        part.kind if part else name: entry
+        for name, part, entry in zip(names, parts, entries, strict=True)
+    }
 
 
 def _as_part(entry: tuple[str, ...]) -> tuple[str, ...]:

@@ -402,7 +402,7 @@ class Listing:
         except STORAGE_ERRORS as error:
             logger.debug("event=archived_job_unavailable job=%s error=%s", name, error)
             return None
-        summary = self._summaries[name] = job_summary(job.status)
+        summary = self._summaries[name] = job_summary(job.status, job.spec)
         return summary
 
     async def _examine_missing_archive(self, name: str) -> ListedJob | None:

@@ -164,10 +164,12 @@ class JobHistory:
             for line in lines:
                 self._append(self.printed, at, node, f"MSG: [{task}] {line}", PRINTED_MAX)
 
-    def add_errors(self, at: float, node: str, stage: str, groups: Iterable[ErrorGroup]) -> None:
+    def add_errors(
+        self, at: float, node: str, stage: str, groups: Iterable[ErrorGroup], task: int = -1
+    ) -> None:
         if not self.is_muted:
             for group in groups:
-                self.errors = with_group(self.errors, locate_group(group, stage, node, at))
+                self.errors = with_group(self.errors, locate_group(group, stage, node, at, task))
 
     def withdraw_event(self) -> None:
         """Remove the last event. Call this only if no client can have seen that event."""

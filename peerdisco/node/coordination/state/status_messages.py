@@ -337,6 +337,7 @@ class ListedJob(Message, frozen=True, array_like=True, gc=False):
 
     Attributes:
         reason: The beginning of the job's error message.
+        whole_query, whole_reason: The texts that a search examines.
     """
 
     name: str
@@ -358,6 +359,8 @@ class ListedJob(Message, frozen=True, array_like=True, gc=False):
     subject: str = ""
     query: str = ""
     losses: tuple[Loss, ...] = ()
+    whole_query: str = ""
+    whole_reason: str = ""
 
 
 class JobChange(Message, frozen=True, array_like=True):

@@ -1,5 +1,6 @@
 """Builds the status messages that clients see from a job's state. This module is pure."""
 
+import sys
 from collections.abc import Sequence
 from itertools import islice
 
@@ -38,6 +39,7 @@ from peerdisco.spec.table_changes import APPEND
 RUNNING_SHOWN_MAX = 100
 BATCHES_SHOWN_MAX = 1000
 REASON_CHARACTERS_MAX = 200
+SEARCHED_CHARACTERS_MAX = 1 << 16
 
 
 def job_status(
@@ -141,8 +143,9 @@ def _show_as_active(status: JobStatus) -> JobStatus:
     return replace(status, status=JobPhase.ACTIVE, ended=0.0, results=(), sources=())
 
 
-def job_summary(status: JobStatus) -> ListedJob:
-    """Summarize a job's status for a job listing."""
+def job_summary(status: JobStatus, spec: JobSpec | None = None) -> ListedJob:
+    """Summarize a job's status for a job listing. Only with `spec` can its query be searched."""
+    steps = (step for stage in (spec.stages if spec else ()) for step in stage.plan)
     unfinished = [stage.pending + stage.waiting + stage.running for stage in status.stages]
     done = sum(stage.done for stage in status.stages)
     has_items = status.items > 0
@@ -165,6 +168,13 @@ def job_summary(status: JobStatus) -> ListedJob:
         query=status.query,
         commands_failed=status.commands_failed,
         losses=status.losses,
+        # Nodes cache many summaries, and the jobs of a schedule repeat their queries.
+        whole_query=sys.intern(
+            " ".join(f"{step.text} {step.sql}" for step in steps)[:SEARCHED_CHARACTERS_MAX]
+        ),
+        whole_reason=f"{status.error.message} {status.error.traceback}"[:SEARCHED_CHARACTERS_MAX]
+        if status.error
+        else "",
     )
 
 

@@ -41,7 +41,7 @@ TABLE: list[Row] = [
     ("GET", "/api/v1/tags?prefix=%00", {}, None, 400, "invalid tag name"),
     ("GET", "/api/v1/jobs/..%2f..%2fetc", {}, None, 404, "unknown job"),
     ("GET", "/api/v1/blobs/..%2F..%2Fetc%2Fpasswd", {}, None, 404, "invalid blob id"),
-    ("GET", "/api/v1/blobs/b3-" + "0" * 64, {}, None, 404, "does not exist on any reachable node"),
+    ("GET", "/api/v1/blobs/b3-" + "1" * 64, {}, None, 404, "does not exist on any reachable node"),
     ("GET", "/static/..%2Fsecurity.py", {}, None, 404, "file not found"),
     ("GET", "/api/v1/../../etc/passwd", {}, None, 404, "page not found"),
     # JSON that is none, is another, or is built to hurt.

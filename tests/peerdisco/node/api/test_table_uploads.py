@@ -4,6 +4,7 @@ import io
 import json
 from urllib.request import Request, urlopen
 
+import pandas as pd
 import pyarrow as pa
 import pytest
 from pyarrow import parquet
@@ -97,5 +98,6 @@ def test_a_table_with_an_upload_of_an_earlier_release_is_whole(table):
     table.write(OLD)
     _, entries = table.ddfs.push("other", [(io.BytesIO(encode(id=[2], name=["b"])), "b.parquet")])
     table.ddfs.put(table.name, [*entries, *table.ddfs.get(table.name).urls])
-    table.push(encode(id=[3], name=["c"]))
+    # pandas stores such an index only in the footer.
+    table.push(pd.DataFrame({"name": ["c"]}, pd.RangeIndex(3, 4, name="id")).to_parquet())
     assert [row["id"] for row in table.rows()] == [1, 2, 3]

@@ -41,7 +41,7 @@ READABLE = re.compile(
     | /jobs/\{name\}/stages/\{stage\}/tasks/\{task\}
     | (/api/v1)?/jobs/\{name\}/stages/\{stage\}/tasks/\{task\}/stack
     | /api/v1/jobs/\{name\}/(errors|bad-records|description|batches/\{first\}) | /(job|config)\.html
-    | /jobs/\{name\}/(results|errors|events|inputs)
+    | /jobs/\{name\}/(results|errors|events|inputs|purge)
     | /storage | /data/\{name\}/history | /api/v1/tags/\{name\}/versions/\{version\}
     | (/api/v1)?/schedules(/\{name\})? | /api/v1/jobs/\{name\}/run
     | /events | /nodes/\{name\} | /api/v1/nodes/\{name\}(/history)?

@@ -141,11 +141,11 @@ def visit_items_and_outputs(call):
 
 
 def visit_schedules(call, folder):
-    (folder / "hello.py").write_text("print('hello')")
+    (folder / "hello.py").write_text("print('hello', file=open('left.txt', 'w'))")
     run = peerdisco.run_program(folder / "hello.py", peer=call.address)
     call.names.update(job=run.name, schedule="tour")
     call("get_job", since=1 << 40, wait_s=30)
-    call.each("get_run get_run_output")
+    call.each("get_run get_run_output download_run_output download_run_files")
     pack = call("upload_blob", call("download_job_pack"))["id"]
     call("add_schedule", {"pack": pack, "cron": "0 0 29 2 *"})
     call("roll_back_schedule", status=409)
