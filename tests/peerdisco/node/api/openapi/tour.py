@@ -141,7 +141,7 @@ def visit_items_and_outputs(call):
 
 
 def visit_schedules(call, folder):
-    (folder / "hello.py").write_text("print('hello', file=open('left.txt', 'w'))")
+    (folder / "hello.py").write_text("print(open('left.txt', 'w').write('hello'))")
     run = peerdisco.run_program(folder / "hello.py", peer=call.address)
     call.names.update(job=run.name, schedule="tour")
     call("get_job", since=1 << 40, wait_s=30)
