@@ -201,7 +201,6 @@ def test_people_collect_garbage_and_set_a_quota(site, browser, tmp_path):
     browser.wait_for("No quotas")
 
 
-@pytest.mark.ci
 def test_a_quota_counts_an_uploaded_tag_once_and_refuses_a_stray_space(site, browser, tmp_path):
     browser.visit(f"{site}/storage")
     browser.script("document.querySelector('#quota select').value = 'owner'")

@@ -14,7 +14,7 @@ from peerdisco import Job, JobError, connect, from_items
 from peerdisco_webui import Access
 from peerdisco_webui.http.security import by_token
 
-pytestmark = [pytest.mark.ci, pytest.mark.slow, pytest.mark.needs_extra("chromium")]
+pytestmark = [pytest.mark.slow, pytest.mark.needs_extra("chromium")]
 
 PROGRAM = """\
 import pathlib, sys, peerdisco
@@ -56,6 +56,7 @@ def start(folder, *arguments):
     return run
 
 
+@pytest.mark.ci
 def test_a_full_token_downloads_the_output_and_the_files(site, read_only, browser, tmp_path):
     run = start(tmp_path, "9000")
     browser.visit(f"{site}/jobs/{run.name}")
@@ -98,6 +99,7 @@ def invert(number):
     return 1 / (number % 1000)
 
 
+@pytest.mark.ci
 def test_the_filter_and_the_errors_reveal_nothing_to_a_read_only_token(site, read_only, browser):
     def fail(line, params):
         raise ValueError(f"{line} {params} {'so ' * 200}needle")

@@ -91,7 +91,6 @@ def test_people_drain_a_node_undo_that_and_remove_it(browser):
         assert ["up", "gone"] == [one.state for one in cluster.layout().nodes]
 
 
-@pytest.mark.ci
 def test_a_dead_node_is_removed_only_if_it_is_lost_for_good(browser):
     with two_nodes() as (first, _):
         cluster = connect(first.address)

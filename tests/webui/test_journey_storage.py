@@ -14,7 +14,7 @@ from peerdisco_dht.blobs import blob_store
 from tests.webui.stored_data import drop
 from tests.whole_node import two_nodes
 
-pytestmark = [pytest.mark.ci, pytest.mark.slow, pytest.mark.needs_extra("chromium")]
+pytestmark = [pytest.mark.slow, pytest.mark.needs_extra("chromium")]
 
 DATA = b"some rows\n" * 50_000
 

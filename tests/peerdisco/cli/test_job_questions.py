@@ -61,7 +61,6 @@ def test_kills_and_purges_name_their_user(run, caplog):
     assert f"event=job_purged job={job.name} by={owner()!r}" in caplog.messages
 
 
-@pytest.mark.ci
 def test_a_rerun_needs_consent_to_replace_a_table_that_may_have_changed(run, tmp_path):
     def write(price, table="tag://prices"):
         return from_items([{"price": price}]).write(table, format="parquet", mode="replace").name

@@ -50,7 +50,6 @@ def table(whole_node, monkeypatch):
     whole_node.clear()
 
 
-@pytest.mark.ci
 def test_a_file_that_does_not_fit_is_refused(table):
     table.write(OLD)
     good = encode(id=[2], name=["b"])
