@@ -93,6 +93,7 @@ from peerdisco.dataset.sources.declared import Columns, declared_schema
 from peerdisco.dataset.sources.items import items_source
 from peerdisco.dataset.sources.json_lines import is_json
 from peerdisco.dataset.sources.source import Source
+from peerdisco.dataset.sql.clock import sharing_one_time
 from peerdisco.dataset.sql.expressions import (
     Expression,
     Sql,
@@ -166,6 +167,7 @@ class Dataset(DatasetActions):
         self._peer = peer
         self._table = node if node.is_typed else add_schema_step(node, schema)
 
+    @sharing_one_time()
     def filter(self, condition: SqlSource | Callable[[Any], object], **resources: Any) -> Dataset:
         """Keep the rows that satisfy a condition.
 
@@ -193,6 +195,7 @@ class Dataset(DatasetActions):
         term = Terms(self._table).resolve(condition)
         return Dataset(plan_filter(check_depth(self._table), term), self._peer)
 
+    @sharing_one_time()
     def select(self, /, *names: Names, **columns: Result) -> Dataset:
         """Choose columns and compute new ones, dropping all other columns.
 
@@ -219,6 +222,7 @@ class Dataset(DatasetActions):
         )
 
     @with_keyword_hint('total="price * amount"')
+    @sharing_one_time()
     def with_columns(self, /, **columns: Result | ColumnCall) -> Dataset:
         """Add or replace columns, keeping all other columns.
 
@@ -582,6 +586,7 @@ class Dataset(DatasetActions):
         return Groups(self, flatten_arguments(keys), self._resolve_results(named))
 
     @with_keyword_hint('total="sum(amount)"')
+    @sharing_one_time()
     def agg(self, /, **columns: Result) -> Dataset:
         """Compute SQL aggregates over all rows, like `group_by().agg(...)`.
 
@@ -975,6 +980,7 @@ class Groups:
         self._keyed = rows._then(Project(self._named, keeps_others=True)) if named else rows
 
     @with_keyword_hint('total="sum(amount)"')
+    @sharing_one_time()
     def agg(self, /, **columns: Result) -> Dataset:
         """Compute SQL aggregates for each group.
 

@@ -7,24 +7,13 @@ them, and a job that resumes it puts them in place of its own.
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import fields, is_dataclass, replace
-from datetime import datetime
 from typing import Any
 
 from peerdisco.dataset.plan.nodes import Node, rewrite_plan, walk
 from peerdisco.dataset.plan.sql_steps import SqlStep
+from peerdisco.dataset.sql.clock import OFFSET
 
-_OFFSET = "+00:00:00"
-_CONSTANT = re.compile(rf"(?<=')\d{{4}}-\d\d-\d\dT[\d:.]+{re.escape(_OFFSET)}(?=')")
-
-
-def format_time(now: datetime) -> str:
-    """Return the constant for a time in UTC."""
-    return f"{now:%Y-%m-%dT%H:%M:%S.%f}{_OFFSET}"
-
-
-def format_day(now: datetime) -> str:
-    """Return the constant for the start of a day in UTC."""
-    return f"{now:%Y-%m-%d}T00:00:00{_OFFSET}"
+_CONSTANT = re.compile(rf"(?<=')\d{{4}}-\d\d-\d\dT[\d:.]+{re.escape(OFFSET)}(?=')")
 
 
 def find_times(root: Node) -> tuple[str, ...]:
@@ -32,7 +21,7 @@ def find_times(root: Node) -> tuple[str, ...]:
     found: list[str] = []
 
     def collect(text: str) -> str:
-        found.extend(_CONSTANT.findall(text) if _OFFSET in text else ())
+        found.extend(_CONSTANT.findall(text) if OFFSET in text else ())
         return text
 
     for node in walk(root):

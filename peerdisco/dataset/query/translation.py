@@ -10,7 +10,6 @@ from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.query.analysis.queries import analyze_query, prepare_view
 from peerdisco.dataset.query.analysis.scopes import Context, Result
 from peerdisco.dataset.query.catalog import single_row_table
-from peerdisco.dataset.query.clock import query_time
 from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.names import Names, number_duplicates
 from peerdisco.dataset.query.observers import Observers
@@ -22,6 +21,7 @@ from peerdisco.dataset.query.row_order import sort_result
 from peerdisco.dataset.query.statements import Name, ResultColumn
 from peerdisco.dataset.query.tables import Tables
 from peerdisco.dataset.query.trees import reference
+from peerdisco.dataset.sql.clock import query_time
 from peerdisco.dataset.sql.expressions import Sql
 
 

@@ -9,7 +9,8 @@ import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from functools import cache, lru_cache
+from datetime import datetime
+from functools import cache, lru_cache, partial
 from string.templatelib import Template
 from typing import Any, NamedTuple
 
@@ -17,6 +18,7 @@ import duckdb
 
 from peerdisco.client.file_cache import FileCache
 from peerdisco.dataset.sql.bare_dates import check_dates_are_quoted
+from peerdisco.dataset.sql.clock import check_zone, define_clock, query_time
 from peerdisco.dataset.sql.depth import PRINTED_LEVELS_MAX, cut_tree, is_deeper, load_tree
 from peerdisco.dataset.sql.engine import planning_engine, quoted
 from peerdisco.dataset.sql.equality_chains import merge_equalities
@@ -225,6 +227,8 @@ def check_expression(
 
     Raises BadQuery if the tree contains something that tasks cannot evaluate independently.
     """
+    if any(map(reads_clock, walk_tree(tree))):
+        tree = replace_nodes(tree, partial(_fix_clock, source.text.lower(), query_time()))
     columns: dict[str, None] = {}
     unnests = False
     is_random = is_random_tree(tree)
@@ -235,8 +239,6 @@ def check_expression(
         unnests |= function in function_names("unnest")
         is_own_window = is_window and node is tree
         problem = None if is_own_window else _REFUSED.get(node["class"])
-        if reads_clock(node) and (function or quoted(path[0].lower()) not in source.text.lower()):
-            problem = "each task would read its own clock: pass the time, as in sql('$t', t=now)"
         is_macro = function in function_names("aggregate") and function in function_names("macro")
         if is_macro and node["arguments"][1:] and is_random_tree(node):
             problem = (
@@ -265,6 +267,26 @@ def check_expression(
         uses=uses,
         is_random=is_random,
     )
+
+
+def _fix_clock(text: str, now: datetime, node: Tree) -> Tree | None:
+    """Return a constant in place of a node that reads the clock, so that all tasks agree."""
+    if is_date_of_clock(node):
+        check_zone("the date of the current time", now)
+    function, path = node.get("function_name", "").lower(), _column_path(node)
+    if not reads_clock(node) or (not function and quoted(path[0].lower()) in text):
+        return None  # A quoted keyword is a column.
+    arguments = replace_nodes(node.get("arguments", []), partial(_fix_clock, text, now))
+    # In a call such as `created.age()`, the path is the argument.
+    operand = tree_to_sql(arguments[0]["expression"]) if arguments else ".".join(map(quoted, path))
+    definition = define_clock(function or path[0].lower(), now)
+    return parse_tree(definition.replace("$1", f"({operand})"))
+
+
+def is_date_of_clock(node: Tree) -> bool:
+    """Return True for a node such as `now()::date`, whose result depends on the time zone."""
+    is_cast = node["class"] == "CAST" and node["type_expr"].get("type_name", "").upper() == "DATE"
+    return is_cast and reads_clock(node["child"])
 
 
 def reads_clock(node: Tree) -> bool:

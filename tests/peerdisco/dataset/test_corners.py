@@ -108,15 +108,6 @@ def test_a_variant_becomes_text():
     assert ["1"] == rows(table(n=[1]).select(value="n::variant"))
 
 
-@pytest.mark.quick
-@pytest.mark.parametrize("text", ["localtime", "age(t)", "t.age()"])
-def test_less_common_clock_functions_are_refused(text):
-    given = table(n=[1]).select(t="timestamp '2026-01-01'")
-    given.select(a="age(t, t)", b="t.age(t)")
-    with pytest.raises(BadQuery, match="its own clock"):
-        given.select(x=text)
-
-
 @pytest.mark.ci
 def test_a_computed_key_may_be_named_like_a_hidden_aggregate():
     groups = from_items([{"aggregate 0": 1, "k": 7}] * 2).group_by(**{"aggregate 0": "k"})

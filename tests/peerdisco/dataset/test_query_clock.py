@@ -12,7 +12,8 @@ from peerdisco import BadQuery, from_items, jobpack, query  # noqa: E402 - after
 from peerdisco.client.jobs.traits import recorded_query_times  # noqa: E402
 from peerdisco.client.runs import interval  # noqa: E402
 from peerdisco.dataset.plan.query_times import find_times, restore_times  # noqa: E402
-from peerdisco.dataset.query import clock, translation  # noqa: E402
+from peerdisco.dataset.query import translation  # noqa: E402
+from peerdisco.dataset.sql import clock  # noqa: E402
 from peerdisco.dataset.writes import jobs  # noqa: E402
 from tests.differential.sql_judge import assert_same_table  # noqa: E402
 
@@ -28,6 +29,27 @@ def query_at(monkeypatch):
         return query(text, **arguments)
 
     return build
+
+
+@pytest.mark.quick
+def test_the_methods_read_the_clock_as_a_query_does():
+    clocks = [
+        "now()",
+        "current_date",
+        "localtime",
+        "age(t)::text",
+        "t.age()::text",
+        "ago(interval 1 day)",
+    ]
+    columns = {f"c{number}": text for number, text in enumerate(clocks)}
+    given = from_items({"t": [dt.datetime(2026, 1, 1)], "current_time": [7]})  # noqa: DTZ001
+    (row,) = given.select(a="now()", b="now()", c='"current_time"').collect(runner="inline")
+    assert (row["a"], row["c"]) == (row["b"], 7)
+    with clock.sharing_one_time():
+        selected = given.filter("t < current_date").select(**columns)
+        results = ", ".join(f"{text} as {name}" for name, text in columns.items())
+        expected = query(f"select {results} from g", g=given)
+    assert selected.to_arrow(runner="inline") == expected.to_arrow(runner="inline")
 
 
 @pytest.mark.ci

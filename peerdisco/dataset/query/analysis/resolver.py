@@ -8,7 +8,6 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from peerdisco.dataset.query.analysis.scopes import Context, Scope
-from peerdisco.dataset.query.clock import check_zone, fix_clock
 from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.relations import Columns, Subquery, columns_in
 from peerdisco.dataset.query.trees import (
@@ -19,8 +18,10 @@ from peerdisco.dataset.query.trees import (
     string_constant,
     template,
 )
+from peerdisco.dataset.sql.clock import check_zone, define_clock
 from peerdisco.dataset.sql.expressions import (
     Tree,
+    is_date_of_clock,
     is_random_tree,
     reads_clock,
     replace_nodes,
@@ -80,8 +81,7 @@ class Resolver:
             return self._resolve_lambda(node)
         if kind == "STAR":
             refuse("COLUMNS or * in an expression", "name each column")
-        is_date = kind == "CAST" and node["type_expr"].get("type_name", "").upper() == "DATE"
-        if is_date and reads_clock(node["child"]):
+        if is_date_of_clock(node):
             check_zone("the date of the current time", self.context.now)
         return node if kind == "TYPE" else None
 
@@ -90,7 +90,7 @@ class Resolver:
         if found is None:
             name = ".".join(node["column_names"])
             if reads_clock(node):
-                return fix_clock(name.lower(), [], self.context.now)
+                return template(define_clock(name.lower(), self.context.now))
             refuse(f"the name {name!r} in this place", "refer to a column as table.column")
         return found
 
@@ -134,7 +134,7 @@ class Resolver:
         function = function_of(node)
         if reads_clock(node):
             operands = list(map(self.resolve, arguments_of(node)))
-            return fix_clock(function, operands, self.context.now)
+            return template(define_clock(function, self.context.now), *operands)
         if function in _SESSION_FUNCTIONS:
             refuse(f"{function}()", "each task has its own session, so pass a parameter instead")
         if function in _NAMING_FUNCTIONS:

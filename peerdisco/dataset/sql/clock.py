@@ -1,18 +1,20 @@
 """The functions that read the clock. A query replaces them with constants, so all tasks agree."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from datetime import UTC, datetime
 
 from peerdisco.client.runs.interval import run_time
 from peerdisco.client.steps.current import current_attempt
-from peerdisco.dataset.plan.query_times import format_day, format_time
-from peerdisco.dataset.query.grammar import refuse
-from peerdisco.dataset.query.trees import string_constant, template
-from peerdisco.dataset.sql.expressions import Tree
 from peerdisco.errors import BadQuery
+from peerdisco_common.contexts import assigned
 
-_NOW = "$1::TIMESTAMPTZ"
-_TODAY = "$2::TIMESTAMPTZ::DATE"
+OFFSET = "+00:00:00"
+"""Ends the constants for the time, so that `plan/query_times.py` can find them in a plan."""
+
+_NOW = "'{now}'::TIMESTAMPTZ"
+_TODAY = "'{day}'::TIMESTAMPTZ::DATE"
 _DEFINITIONS = {
     **dict.fromkeys(("now", "transaction_timestamp"), _NOW),
     **dict.fromkeys(("current_timestamp", "get_current_timestamp"), _NOW),
@@ -20,8 +22,8 @@ _DEFINITIONS = {
     **dict.fromkeys(("current_time", "get_current_time"), f"{_NOW}::TIMETZ"),
     **dict.fromkeys(("localtimestamp", "current_localtimestamp"), f"{_NOW}::TIMESTAMP"),
     **dict.fromkeys(("localtime", "current_localtime"), f"{_NOW}::TIMESTAMP::TIME"),
-    "age": f"age({_TODAY}, $3)",
-    "ago": f"{_NOW} - $3::INTERVAL",
+    "age": f"age({_TODAY}, $1)",
+    "ago": f"{_NOW} - $1::INTERVAL",
 }
 """The SQL for each function. A query that needs only the day keeps its cache key for that day."""
 _LOCAL_FUNCTIONS = (
@@ -29,6 +31,7 @@ _LOCAL_FUNCTIONS = (
     *("localtimestamp", "current_localtimestamp", "localtime", "current_localtime"),
 )
 """The functions whose result depends on a time zone, which is always UTC in SQL."""
+_shared_time: ContextVar[datetime | None] = ContextVar("shared_time", default=None)
 
 
 def check_zone(construct: str, now: datetime) -> None:
@@ -44,15 +47,23 @@ def check_zone(construct: str, now: datetime) -> None:
 
 def query_time() -> datetime:
     """Return the time of a new query. In a run, it is the same in every attempt."""
-    return run_time() if current_attempt() else datetime.now(UTC)
+    return _shared_time.get() or (run_time() if current_attempt() else datetime.now(UTC))
 
 
-def fix_clock(function: str, operands: Sequence[Tree], now: datetime) -> Tree:
-    """Return the expression that replaces a call or a keyword which reads the clock."""
+@contextmanager
+def sharing_one_time() -> Iterator[None]:
+    """Give all expressions that a block or a method parses the same time."""
+    with assigned(_shared_time, query_time()):
+        yield
+
+
+def define_clock(function: str, now: datetime) -> str:
+    """Return the SQL that replaces a function which reads the clock. `$1` is its argument."""
     if function not in _DEFINITIONS:
-        refuse(f"{function}()", "use now()")
+        raise BadQuery(f"SQL queries do not support {function}(): use now()")
     if function in _LOCAL_FUNCTIONS:
         check_zone(function, now)
     now = now.astimezone(UTC)
-    constants = string_constant(format_time(now)), string_constant(format_day(now))
-    return template(_DEFINITIONS[function], *constants, *operands)
+    return _DEFINITIONS[function].format(
+        now=f"{now:%Y-%m-%dT%H:%M:%S.%f}{OFFSET}", day=f"{now:%Y-%m-%d}T00:00:00{OFFSET}"
+    )
