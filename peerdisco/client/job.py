@@ -42,6 +42,7 @@ from peerdisco.client.jobs.progress import (
     show_warnings,
     why_nothing_resumed,
 )
+from peerdisco.client.jobs.receipts import Receipt, find_skipped_inputs
 from peerdisco.client.jobs.records import Records
 from peerdisco.client.jobs.side_results import SideResultReader
 from peerdisco.client.names import input_tag, unique_job_name
@@ -103,6 +104,9 @@ class Job(Future):
     _output = _reported_files = ""
     _is_disposable = False
     """Whether Ctrl-C kills the job, because nobody else could use its result."""
+    _rows_job: Job | None = None
+    """The earlier job that has computed the rows, if this job only commits them."""
+    _receipt: Receipt | None = None
 
     def __init__(self, name: str | None = None, peer: Peer = None) -> None:
         self.name = name or type(self).__name__
@@ -389,7 +393,7 @@ class Job(Future):
         Until then, the totals include running tasks. `status().stages` contains the totals of each
         stage.
         """
-        return dict(self.status().counters)
+        return dict((self._rows_job or self).status().counters)
 
     def bad_records(self) -> BadRecords:
         """Return the first 1,000 records that the job has skipped under `max_bad_records`.
@@ -398,7 +402,17 @@ class Job(Future):
         `line` (or `row`), `text` and `error`. The list's `total` attribute counts all skipped
         records.
         """
+        if self._rows_job is not None:
+            return self._rows_job.bad_records()
         return BadRecords(self._job_host.bad_records(self.name))
+
+    def receipt(self) -> Receipt:
+        """Return the files that the finished job has loaded, replaced and skipped.
+
+        For a load with `not_in`, call this method on the job that `write` has returned.
+        """
+        job = self._rows_job or self
+        return self._receipt or Receipt(skipped=find_skipped_inputs(job.cluster, job.status()))
 
     def fetch_files(self, parent: str | Path = ".") -> Path | None:
         """Download the files that the functions of a map or a dataset have left so far.
@@ -409,6 +423,8 @@ class Job(Future):
         Returns:
             The new folder, or None if the job has no files that the token may read.
         """
+        if self._rows_job is not None:
+            return self._rows_job.fetch_files(parent)
         archives = self.status().files
         return fetch_files(self.cluster, self.name, archives, parent) if archives else None
 
@@ -481,6 +497,8 @@ class Job(Future):
         """
         self._known_side_results = None
         self._job_host.purge(self.name)
+        if self._rows_job is not None:
+            self._rows_job.purge()
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name}>"

@@ -84,14 +84,14 @@ def check_write(target: str | os.PathLike[str]) -> None:
 
 def normalize_location(target: str) -> str:
     """Return the real path of a local file or folder, or else a URL without its credentials."""
-    from peerdisco.spec.writing.written_output import shown  # It is slow to import.
+    from peerdisco.client.table_ids import identify_url  # It is slow to import.
 
     if target.startswith(FILE):
         target = file_path(target)
     elif target.startswith("postgres") and "://" in target:
         return target  # It cannot contain a password, and its query may name the server.
     elif "://" in target:
-        return shown(target).rstrip("/")
+        return identify_url(target).rstrip("/")
     return os.path.realpath(os.path.expanduser(target))
 
 

@@ -51,6 +51,7 @@ def read(
     version: int | None = None,
     not_in: str | None = None,
     replace_changed: bool = False,
+    same_contents: Literal["copy", "new"] | None = None,
     peer: Peer = None,
 ) -> Dataset:
     r"""Create a dataset from files.
@@ -98,6 +99,9 @@ def read(
             table to load each file once.
         replace_changed: With `not_in`, whether a loaded file that has changed is read again, so
             that the append replaces its rows. By default, such a file is an error.
+        same_contents: With `not_in`, how to treat a file that repeats the contents of another file:
+            as a `"copy"`, whose rows the table gets only once, or as a `"new"` delivery. By
+            default, such a file is an error.
         peer: The cluster to use. See `connect`.
 
     Returns:
@@ -125,8 +129,8 @@ def read(
         sheet=sheet,
         decompress=decompress,
     )
-    if replace_changed and not_in is None:
-        raise TypeError("replace_changed needs the table whose rows it replaces: pass not_in=")
+    if (replace_changed or same_contents) and not_in is None:
+        raise TypeError("replace_changed and same_contents need the loaded table: pass not_in=")
     is_plain = not format and version is None and not_in is None
     resolved = remembered_source(source, peer) if is_plain else None
     if resolved and filename:
@@ -141,7 +145,14 @@ def read(
     source = list(source) if isinstance(source, Iterator) else source
     if not_in is not None:
         inputs = list_plain_inputs(LazyCluster(peer), source, format, version)
-        selection = select_new_files(inputs, not_in, peer, replaces_changed=replace_changed)
+        selection = select_new_files(
+            inputs,
+            not_in,
+            peer,
+            options,
+            replace_changed=replace_changed,
+            same_contents=same_contents,
+        )
         resolved = selection.read(LazyCluster(peer), resolve, schema)
     resolved = resolved or resolve(source, schema)
     return dataset_from_source(resolved, peer, schema if resolved.schema is None else None)

@@ -1,27 +1,33 @@
 """`read(..., not_in=table)`: chooses the files that a table does not have yet.
 
-See `sources/deliveries.py` for how a table records its files.
+See `sources/deliveries.py` for how a table records its files, and `file_choice.py` for the rules.
 """
 
+import json
 import os
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import pyarrow as pa
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
 from peerdisco.client.jobs.inputs import Input
+from peerdisco.client.local_files import hash_cache
 from peerdisco.client.resolve import Peer
 from peerdisco.client.steps.current import read_recorded
 from peerdisco.client.table_ids import table_id
 from peerdisco.client.warnings import deferred_warnings
+from peerdisco.dataset.file_choice import DELETE_ROWS, FileChoice, Rules, refuse_changed
+from peerdisco.dataset.sources.contents import Scanner
 from peerdisco.dataset.sources.declared import Columns
 from peerdisco.dataset.sources.deliveries import (
+    COPY,
     NAME,
+    NEW,
     VERSION,
     Delivery,
     Load,
@@ -39,8 +45,6 @@ from peerdisco.dataset.writes.table import Table
 from peerdisco.errors import BadQuery
 from peerdisco.spec.table_changes import REPLACE_WHERE
 from peerdisco.spec.writing.write_target import WriteTarget
-from peerdisco_common.plural import plural
-from peerdisco_common.urls import has_scheme
 
 type Inspect = Callable[[Sequence[Input]], Source]
 """Finds the format and the columns of some files, as `read` does."""
@@ -109,7 +113,13 @@ def _build_empty_source(cluster: Cluster, declared: Columns | None) -> Source:
 
 
 def select_new_files(
-    inputs: Sequence[Input], table: object, peer: Peer, *, replaces_changed: bool
+    inputs: Sequence[Input],
+    table: object,
+    peer: Peer,
+    options: Mapping[str, Any],
+    *,
+    replace_changed: bool,
+    same_contents: str | None,
 ) -> Selection:
     """Compare the files of a source with those in a table. Raises BadInput or BadQuery."""
     target = WriteTarget.parse(str(as_url(table)))
@@ -118,82 +128,88 @@ def select_new_files(
             f"not_in= needs a tag, as in not_in='tag://orders', because only a tag can replace "
             f"the rows of single files; got {target}"
         )
+    if same_contents not in (None, COPY, NEW):
+        raise BadInput(f"same_contents must be {COPY!r} or {NEW!r}; got {same_contents!r:.100}")
     jobs = WriteJobs(peer, REPLACE_WHERE, {"name": "loaded-files", "show": False})
     loaded = Table(jobs.cluster, target)
     record = read_record(loaded, target, loaded.paths_with_rows, partial(jobs.compute, ""))
-    compare = partial(_compare, jobs.cluster, inputs, target, record, replaces_changed)
+    rules = Rules(table_id(target.location), replace_changed, same_contents)
+
+    def compare_names() -> FileChoice:
+        sheet = f"#{options['sheet']}" if "sheet" in options else ""
+        listed = (replace(file, sheet=sheet) for file in list_deliveries(jobs.cluster, inputs))
+        choice = FileChoice(_keep_latest(listed, record, rules), record, rules)
+        choice.check_rows_without_contents(os.path.exists)
+        return choice
+
     # A restarted run must see the same files, whatever has arrived since.
-    return read_recorded("find new files", (inputs, str(target)), compare)
-
-
-def _compare(
-    cluster: Cluster,
-    inputs: Sequence[Input],
-    target: WriteTarget,
-    record: Record,
-    replaces_changed: bool,
-) -> Selection:
-    current: dict[str, Delivery] = {}
-    repeated = set()
-    for file in list_deliveries(cluster, inputs):  # A tag lists its latest push first.
-        if current.setdefault(file.name, file).version != file.version:
-            repeated.add(file.name)
-    new = [file for file in current.values() if not _is_loaded(file, record)]
-    changed = [file.name for file in new if file.name in record or file.name in repeated]
-    if changed and not replaces_changed:
-        others = f", and so have {plural(len(changed) - 1, 'other file')}" if changed[1:] else ""
-        when = f"it was loaded into {target}" if changed[0] in record else "it was first pushed"
-        raise BadInput(
-            f"{changed[0]} has changed since {when}{others}. If the new version is a correction, "
-            "pass replace_changed=True, which keeps only its rows. If it has further rows, give "
-            "it a name of its own"
-        )
-    _check_none_has_moved(new, record, target)
-    _check_none_was_unfinished(new, record, record.keys() - current.keys(), target)
+    choice = read_recorded("list new files", (inputs, str(target)), compare_names)
     files: dict[str, Delivery] = {}
-    for file in new:
+    for file in _choose_by_contents(choice, rules, options, peer):
         other = files.setdefault(name_in_rows(file.input_name), file)
         if other is not file:
             raise BadInput(
                 f"{other.name} and {file.name} are both new, and tasks cannot tell them apart. "
                 "Load their tags one after the other"
             )
-    replaced = {name: record[name] for name in changed if name in record}
-    loaded = [file for file in current.values() if _is_loaded(file, record)]
-    load = Load(table_id(target.location), files, replaced, len(current))
-    return Selection(load, loaded[-1] if loaded else None)
+    parts = frozenset(loaded.paths_with_rows)
+    load = Load(rules.table, files, choice.listed, parts, record, same_contents, choice.copies)
+    load = load.without({key: file.error for key, file in files.items() if file.error})
+    return Selection(load, next(reversed(choice.unchanged.values()), None))
 
 
-def _is_loaded(file: Delivery, record: Record) -> bool:
-    return record.get(file.name) == frozenset([file.version])
+def _keep_latest(listed: Iterable[Delivery], record: Record, rules: Rules) -> dict[str, Delivery]:
+    """Return the files by name. A tag may list several pushes of a name, with the latest first."""
+    files: dict[str, Delivery] = {}
+    repeated = [
+        file.name
+        for file in listed
+        if files.setdefault(file.name, file).stamp != file.stamp and file.name not in record
+    ]
+    if repeated and not rules.replace_changed:
+        raise refuse_changed(list(dict.fromkeys(repeated)), "it was first pushed")
+    return files
 
 
-def _check_none_has_moved(new: Iterable[Delivery], record: Record, target: WriteTarget) -> None:
-    """Raise BadInput if a new local file has the size and time of a loaded file that is gone."""
-    names: dict[str, list[str]] = {}
-    for name, versions in record.items():
-        for version in () if has_scheme(name) else versions:
-            names.setdefault(version, []).append(name)
-    for file in (file for file in new if file.name not in record):
-        for old in (name for name in names.get(file.version, ()) if not os.path.exists(name)):
+def _choose_by_contents(
+    choice: FileChoice, rules: Rules, options: Mapping[str, Any], peer: Peer
+) -> list[Delivery]:
+    """Read the files that their stamps do not identify, and return those that must be loaded.
+
+    A copy or a touched file leaves no trace in the table. This machine's cache remembers its
+    contents, so that not every later load has to read it again.
+    """
+    files = [*choice.unknown, *choice.list_suspects()]
+    keys = {file.name: hash_cache.make_key(rules.table, file.name) for file in files}
+    cache = read_recorded("recall digests", list(keys), partial(hash_cache.load, keys.values()))
+    known, unknown, former_copies = [], [], {}
+    for file in files:
+        guard, contents = json.loads(cache.get(keys[file.name], b'["", ""]'))
+        original = choice.find_original(contents)
+        if original and guard == file.stamp + file.guard:
+            known.append(replace(file, contents=contents))
+        else:
+            unknown.append(file)
+            former_copies[file.name] = original
+    scanned = Scanner.looking_for(choice.list_former_contents(), options).scan_all(unknown, peer)
+    chosen = choice.choose([*known, *scanned])
+    for file in chosen if rules.same_contents != NEW else ():
+        original = former_copies.get(file.name, "")
+        if original and not (file.replaces or file.error or choice.is_listed(original)):
             raise BadInput(
-                f"{file.name} seems to be {old}, which {target} has loaded: its size and time are "
-                "the same. If it was moved, move it back or out of the source, or update the "
-                f"column {NAME}. If it is another file, change its time with `touch`"
+                f"{file.name} was a copy of {original}, which {rules.table} has loaded, and has "
+                f"changed since. If it is a correction of that file, {DELETE_ROWS}. If it is a new "
+                "delivery, give it a name of its own"
             )
-
-
-def _check_none_was_unfinished(
-    new: Iterable[Delivery], record: Record, gone: Iterable[str], target: WriteTarget
-) -> None:
-    """Raise BadInput if a new file was loaded during its upload, as `a.csv.tmp` for example."""
-    uploads = {os.path.splitext(name)[0]: name for name in gone}
-    for file in (file for file in new if file.name in uploads and file.name not in record):
-        raise BadInput(
-            f"{target} has rows of {uploads[file.name]}, which seems to have been an earlier form "
-            f"of {file.name}. If so, delete those rows with replace_where on the column {NAME}, "
-            "and read a pattern that matches only one form. Otherwise, rename the new file"
-        )
+    names = {file.name for file in chosen}
+    hash_cache.save(
+        {
+            keys[file.name]: json.dumps([file.stamp + file.guard, file.contents]).encode()
+            for file in scanned
+            if file.name not in names
+        }
+    )
+    return chosen
 
 
 def _inspect_good_files(load: Load, inspect: Inspect) -> tuple[Load, Source | None]:

@@ -182,3 +182,22 @@ def test_the_recipe_that_loads_each_file_once_survives_every_fault(tmp_path):
     options = ("--setup", "setup.py", "--check", "check.py", "--nights", "2")
     report = simulate(recipe, "load.py", *options, "--", f"{tmp_path.as_uri()}/in/*.csv")
     assert report["verdict"] == "same", report
+
+
+@pytest.mark.timeout(1200)
+def test_the_recipe_for_files_that_update_rows_survives_every_fault(tmp_path):
+    guide = (Path(__file__).parents[2] / "docs/schedules.md").read_text()
+    recipe = (
+        guide.partition("## Files that update earlier")[2].split("```")[1].removeprefix("python")
+    )
+    Path("in").mkdir()
+    Path("in/1.csv").write_text("id,updated,state\n1,1,open\n2,1,open\n")
+    Path("in/2.csv").write_text("id,updated,state\n1,2,paid\n")
+    Path("check.py").write_text(
+        "import peerdisco\n"
+        "rows = peerdisco.read('tag://orders').collect().rows(['id', 'state'])\n"
+        "assert sorted(rows) == [(1, 'paid'), (2, 'open')]\n"
+    )
+    options = ("--check", "check.py", "--nights", "2")
+    report = simulate(recipe, "load.py", *options, "--", f"{tmp_path.as_uri()}/in/*.csv")
+    assert report["verdict"] == "same", report

@@ -103,7 +103,7 @@ class StoredFile:
         """
         if self.name is None or self.name.part is None:
             return self.name.name if self.name else ""
-        return f"{self.name.part}{_COMPRESSION.sub('', self.name.name)}"
+        return f"{self.name.part}{without_compression(self.name.name)}"
 
 
 def stored_files(entries: Iterable[Sequence[str]]) -> Iterator[StoredFile]:
@@ -241,6 +241,11 @@ def disco_name(name: str) -> str:
     Unsafe characters are replaced, and a long name is truncated.
     """
     return safe_name(name)[:DISCO_NAME_MAX]
+
+
+def without_compression(name: str) -> str:
+    """Remove a suffix such as `.gz` from a file name."""
+    return _COMPRESSION.sub("", name)
 
 
 def printable_name(name: str) -> str:

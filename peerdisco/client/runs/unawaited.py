@@ -5,13 +5,14 @@ therefore succeed too, unless the program has *excused* it: by cancelling it, by
 error, or by asking for errors as values.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 
 from peerdisco.client.errors import NotFound
 from peerdisco.client.jobs.future import POLL_S, VERSION_NEVER, Outages
+from peerdisco.client.jobs.receipts import find_skipped_inputs
 from peerdisco.client.steps.current import JobCluster, Work, is_peeking, peeking
 from peerdisco.spec.reports import run_logs
 from peerdisco_common.plural import plural
@@ -49,6 +50,7 @@ class UnawaitedWork(Work):
         self._excused_earlier = set(run_logs.find_markers(markers, run_logs.EXCUSED))
         self._add_marker = add_marker
         self._jobs: dict[str, _Job] = {}
+        self._jobs_with_skips: set[str] = set()
         self._failed_calls: dict[object, str] = {}
 
     def add_job(self, job: str, cluster: JobCluster) -> None:
@@ -56,10 +58,19 @@ class UnawaitedWork(Work):
             self._jobs.setdefault(job, _Job(cluster))
 
     def note_status(self, job: JobView) -> None:
+        if job.state is JobState.READY and (unawaited := self._jobs.get(job.name)):
+            self.note_skipped(
+                job.name, job.bad_records, find_skipped_inputs(unawaited.cluster, job)
+            )
         if job.state is JobState.READY and not job.items_failed:
             self._jobs.pop(job.name, None)
         elif job.state is JobState.DEAD and not is_peeking():
             self.excuse_job(job.name)
+
+    def note_skipped(self, job: str, records: int, files: Collection[str]) -> None:
+        if records or files or job in self._jobs_with_skips:
+            self._jobs_with_skips.add(job)
+            self._add_marker(run_logs.encode_skips(job, records, files))
 
     def excuse_job(self, job: str) -> None:
         # A restarted program may find that the job has ended, and so not cancel it again.

@@ -5,7 +5,7 @@ Outside a run, the hooks only perform the step. `../runs/main.py` installs the j
 
 import hashlib
 import os
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from pathlib import Path
@@ -17,6 +17,7 @@ from peerdisco.errors import PeerdiscoError
 from peerdisco.spec.reports import run_logs
 from peerdisco_common.contexts import assigned
 from peerdisco_common.rest.jobs import JobView
+from peerdisco_common.rest.tasks import TaskList
 
 RUN_VARIABLE = "PEERDISCO_RUN"
 INTERVAL_FILE = ".peerdisco-interval"
@@ -137,6 +138,8 @@ class JobCluster(Protocol):
 
     def job(self, name: str, *, since: int = 0, wait_s: float = 0.0) -> JobView: ...
 
+    def tasks(self, name: str, stage: int, *, first: int, limit: int) -> TaskList: ...
+
 
 class Work:
     """The hooks that track the outcomes of a program's jobs and calls.
@@ -151,6 +154,9 @@ class Work:
 
     def note_status(self, job: JobView) -> None:
         """Note that the status of an ended job has been read."""
+
+    def note_skipped(self, job: str, records: int, files: Collection[str]) -> None:
+        """Note what the results of a job lack. This overrides an earlier note about that job."""
 
     def excuse_job(self, job: str) -> None:
         """Note that the program has cancelled a job, or has received its error."""

@@ -120,8 +120,7 @@ def write_to_database(rows: Node, peer: Peer, target: Target, options: Mapping[s
         warn(f"the resumed write to {target} had already been committed, so it was not repeated")
     if task.inferred_structs:
         _warn_of_merged_keys(target, job)
-    jobs.discard_staged(staged)
-    return job
+    return jobs.finish(job, staged)
 
 
 def _check_first_append(rows: Node, target: Target, report: TableReport) -> None:

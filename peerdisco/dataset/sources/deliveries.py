@@ -1,12 +1,14 @@
 """The files that `read(..., not_in=table)` has found, with their lasting names and versions.
 
 The table is the only record of what it has loaded: each row contains the name and the version of
-its file. `new_files.py` in the parent package chooses the files, and `writes/file_loads.py` commits
-their rows.
+its file. A version consists of a *stamp*, which shows without opening the file that it is
+unchanged, and of its contents (`contents.py`). `new_files.py` in the parent package chooses the
+files, and `writes/file_loads.py` commits their rows.
 """
 
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from hashlib import blake2b
 from typing import Any
@@ -15,12 +17,12 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, NoFiles
 from peerdisco.client.jobs.inputs import Input, TableFile
 from peerdisco.client.steps.current import current_attempt
-from peerdisco.client.table_ids import is_within
+from peerdisco.client.table_ids import identify_url, is_within
 from peerdisco.client.tagging.tagnames import istag, parse_tag
 from peerdisco.client.warnings import warn
 from peerdisco.dataset.sources.files import File, list_files, list_locations
 from peerdisco.dataset.sources.listing import as_url, read_entries
-from peerdisco.spec.input_versions import ID_KEYS, TIME_KEYS, validator_of_info
+from peerdisco.spec.input_versions import ID_KEYS, TIME_KEYS, validator_of_info, version_of_file
 from peerdisco.spec.table_changes import parse_part_path
 from peerdisco.spec.writing.written_output import shown, without_credentials
 from peerdisco.stores.urls import locate
@@ -28,6 +30,7 @@ from peerdisco_common.local_paths import with_slashes
 from peerdisco_common.plural import plural
 from peerdisco_common.rest.file_names import (
     file_name,
+    is_file,
     printable_name,
     readable,
     stored_files,
@@ -36,6 +39,11 @@ from peerdisco_common.urls import BLOB, TAG, WEB, has_scheme
 
 NAME, VERSION = COLUMNS = "source_file", "source_version"
 """The columns in which each loaded row names its file."""
+COPY, NEW = "copy", "new"
+"""The values of the option `same_contents`."""
+_BEFORE_CONTENTS = " b3-"
+BLOB_BYTES = 1 << 20
+"""The assumed size of a blob, which a tag does not list."""
 NAMED_FILES_MAX = 20
 """The number of skipped files that get a warning of their own."""
 
@@ -48,26 +56,74 @@ type Record = Mapping[str, frozenset[str]]
 """The versions of which a table has rows, by the name of their file."""
 
 
+def split_version(version: str) -> tuple[str, str]:
+    """Return the stamp and the contents in a version. Release 0.11.0 recorded no contents."""
+    stamp, _, contents = version.partition(_BEFORE_CONTENTS)
+    return stamp, contents
+
+
 @dataclass(frozen=True)
 class Delivery:
-    """One version of one file.
+    """One version of one file, or of one sheet of a workbook.
 
     Attributes:
-        name: The absolute path, the URL, or the tag and the stored name. It does not depend on how
-            the source was spelled.
+        name_without_sheet: The absolute path, the URL, or the tag and the stored name. It does not
+            depend on how the source was spelled.
+        stamp: The stored size with the time or the ETag, or a hash of a tag's entries.
         input_name: The name that a reader receives with the file's first chunk.
         inputs: The job inputs that contain the file.
+        whole: The file, unless a tag stores it in chunks.
+        location: The path or the URL with its credentials, unless the file is in a tag.
+        guard: Like `stamp`, but it also changes if a local file is swapped and put back.
+        sheet: `#` and the sheet that was chosen, if any.
+        beginnings: The contents of those beginnings of the file that may be loaded files.
+        error: Why the file cannot be loaded, if that is known.
+        replaces: What the table has of the files whose rows this file replaces.
     """
 
-    name: str
-    version: str
+    name_without_sheet: str
+    stamp: str
     input_name: str
     inputs: Sequence[Input]
+    whole: File | None
+    location: str = ""
+    guard: str = ""
+    sheet: str = ""
+    contents: str = ""
+    beginnings: Sequence[str] = ()
+    error: str = ""
+    replaces: Record = field(default_factory=dict)
+
+    @property
+    def name(self) -> str:
+        """The name in the file's rows."""
+        return self.name_without_sheet + self.sheet
+
+    @property
+    def former_name(self) -> str:
+        """The name that release 0.11.0 has given to the file."""
+        is_url = has_scheme(self.location)
+        return printable_name(shown(self.location)) if is_url else self.name_without_sheet
+
+    @property
+    def version(self) -> str:
+        """The version in the file's rows."""
+        return f"{self.stamp}{_BEFORE_CONTENTS}{self.contents}"
+
+    @property
+    def stored_bytes(self) -> int:
+        """The size of the file as it is stored. For a tag, this is an estimate."""
+        return int(self.stamp.partition("-")[0]) if self.location else len(self.inputs) * BLOB_BYTES
+
+    @property
+    def size(self) -> int:
+        """The size of the contents."""
+        return int(self.contents.partition("-")[0])
 
     @property
     def is_empty(self) -> bool:
-        """Whether the version shows that the file has no bytes. That of a tag never does."""
-        return self.version.startswith("0-")
+        """Whether the file has no bytes after decompression."""
+        return self.contents.startswith("0-")
 
 
 @dataclass(frozen=True)
@@ -77,27 +133,60 @@ class Load:
     Attributes:
         table: The `table_id` of that table.
         files: The files that are read, by the names that tasks know them by.
-        replaced: What the table has of the files that have changed.
         listed: The number of all files in the source, including the loaded ones.
+        parts: The table's parts that the files were compared with.
+        record: The files whose rows are in those parts.
+        same_contents: The option of `read`.
+        copies: The name of the original of each file that is left out as a copy.
         skipped: The errors of the files that could not be read, by name.
+        is_stored: Whether the rows are already computed, so that no further file can fail.
     """
 
     table: str
     files: Mapping[str, Delivery]
-    replaced: Record
     listed: int
+    parts: frozenset[str]
+    record: Record
+    same_contents: str | None
+    copies: Mapping[str, str]
     skipped: Mapping[str, str] = field(default_factory=dict)
+    is_stored: bool = False
 
     @property
     def inputs(self) -> list[Input]:
         """The job inputs that contain the files."""
         return [chunk for file in self.files.values() for chunk in file.inputs]
 
+    @property
+    def replaced(self) -> Record:
+        """What the table has of the files whose rows the load replaces."""
+        return dict(item for file in self.files.values() for item in file.replaces.items())
+
     def without(self, errors: Mapping[str, str]) -> Load:
         """Return a load that skips some files. `errors` has the same keys as `files`."""
         files = {key: file for key, file in self.files.items() if key not in errors}
-        failed = {file.name: errors[key] for key, file in self.files.items() if key in errors}
-        return replace(self, files=files, skipped={**self.skipped, **failed})
+        failed = {key: file for key, file in self.files.items() if key in errors}
+        skipped = {**self.skipped, **{file.name: errors[key] for key, file in failed.items()}}
+        load = replace(self, files=files, skipped=skipped)
+        holders = {name: file.name for file in failed.values() for name in file.replaces}
+        blocked = {
+            key: f"its earlier rows can only be replaced by those of {holders[file.name]}"
+            for key, file in files.items()
+            if file.name in holders
+        }
+        return load.without(blocked) if blocked else load
+
+    def find_changes(self) -> dict[str, str]:
+        """Return an error for each file that has changed since it was listed, by its key."""
+        folders: dict[str, dict[str, Any]] = {}
+        errors = {}
+        for key, file in self.files.items():
+            with suppress(FileNotFoundError):  # The program may remove a file that it has read.
+                if file.location and _find_stamp(file.location, folders)[1] != file.guard:
+                    errors[key] = (
+                        "it has changed since read was called. Load it when it no longer changes"
+                    )
+        return errors
 
     def check_skipped(self, fraction_max: float) -> None:
         """Raise BadInput if more files have failed than `max_failed_inputs` allows."""
@@ -154,12 +243,14 @@ def _list_tag(
             raise _refuse(f"{TAG}{tag.name}", f"it has only {stored.name}")
         else:
             name = printable_name(f"{TAG}{tag.name}/{stored.name.name}")
-            version = blake2b(" ".join(urls).encode(), digest_size=12).hexdigest()
-            yield Delivery(name, version, str(file_name(stored.entries[0])), stored.entries)
+            stamp = blake2b(" ".join(urls).encode(), digest_size=12).hexdigest()
+            entry = stored.entries[0]
+            whole = File(entry, name, entry[:1]) if is_file(entry) else None
+            yield Delivery(name, stamp, str(file_name(entry)), stored.entries, whole)
 
 
 def _identify(file: File, folders: dict[str, dict[str, Any]]) -> Delivery:
-    """Find the name and the version of a file outside the cluster."""
+    """Find the name and the stamp of a file outside the cluster."""
     location = next(list_locations([file.place]), "")
     if not location or location.startswith(WEB):
         raise _refuse(
@@ -170,24 +261,23 @@ def _identify(file: File, folders: dict[str, dict[str, Any]]) -> Delivery:
         raise _refuse(file.name, "it was sent with the program, and has another path in each run")
     if not has_scheme(location) and os.path.islink(location):  # such as `latest.csv`
         location = with_slashes(os.path.realpath(location))
-    name = printable_name(shown(location) if has_scheme(location) else location)
+    name = printable_name(identify_url(location) if has_scheme(location) else location)
     part = parse_part_path(name.rpartition("/")[2])
     if part and (part.write or isinstance(file.job_input, TableFile)):
         raise _refuse_table(name)
     try:
-        if has_scheme(location):
-            version = _find_remote_version(location, folders)
-        else:
-            status = os.stat(location)
-            version = f"{status.st_size}-{status.st_mtime_ns}"
+        stamp, guard = _find_stamp(location, folders)
     except Exception as error:  # The errors of fsspec have no common base class.
         reason = without_credentials(f"{type(error).__name__}: {error}", location)
         raise _refuse(name, f"this machine cannot find its version ({reason})") from None
-    return Delivery(name, version, file.name, [file.job_input])
+    return Delivery(name, stamp, file.name, [file.job_input], file, location, guard)
 
 
-def _find_remote_version(url: str, folders: dict[str, dict[str, Any]]) -> str:
-    """Return an object's version. `folders` keeps the listings, which save a request per file."""
+def _find_stamp(url: str, folders: dict[str, dict[str, Any]]) -> tuple[str, str]:
+    """Return a file's stamp and guard. `folders` keeps the listings, which save many requests."""
+    if not has_scheme(url):
+        status = os.stat(url)
+        return f"{status.st_size}-{status.st_mtime_ns}", version_of_file(status)
     system, path = locate(url)
     folder, _, name = path.rpartition("/")
     parent = url.rpartition("/")[0]
@@ -199,7 +289,8 @@ def _find_remote_version(url: str, folders: dict[str, dict[str, Any]]) -> str:
     validator = validator_of_info(info, (*ID_KEYS, *TIME_KEYS, "created"))
     if not validator:
         raise ValueError("the store reports neither an ETag nor a time")
-    return f"{info['size']}-{validator}"
+    stamp = f"{info['size']}-{validator}"
+    return stamp, stamp
 
 
 def _refuse_table(name: str) -> BadInput:

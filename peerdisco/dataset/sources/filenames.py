@@ -10,6 +10,7 @@ from typing import Any
 
 import pyarrow as pa
 
+from peerdisco.client.table_ids import without_secrets
 from peerdisco.dataflow.texts.byte_ranges import without_range
 from peerdisco.dataflow.texts.decoding import origin_of
 from peerdisco.dataset.plan.python_steps import Decode, Guess
@@ -79,7 +80,9 @@ def _decode(
     for decoded in decode(entries):
         if not file:
             file = _current_file()
-            value = file if values is None else values[name_in_rows(file)]
+            key = name_in_rows(file)
+            # A client of 0.11.0 knows a file by the URL that is displayed.
+            value = file if values is None else values.get(key) or values[shown(key)]
         if isinstance(decoded, pa.Table):
             _check_unused(column, decoded.column_names, file)
             indices = pa.repeat(pa.scalar(0, pa.int32()), len(decoded))
@@ -108,7 +111,7 @@ def name_in_rows(input_name: str) -> str:
 
 def _without_marks(name: str) -> str:
     if has_scheme(name):
-        name = shown(name)
+        name = without_secrets(name)
     return name.replace("/./", "/").removeprefix("./")
 
 

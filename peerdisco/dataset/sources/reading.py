@@ -55,9 +55,8 @@ from peerdisco.spec.calls.remembered import CODE
 from peerdisco.spec.writing.written_output import shown
 from peerdisco_common.local_paths import with_slashes
 from peerdisco_common.plural import plural
+from peerdisco_common.rest.file_names import without_compression
 from peerdisco_common.urls import TAG, is_foreign
-
-_COMPRESSIONS = (".gz", ".bz2", ".xz", ".zst")
 
 
 def remembered_source(location: object, peer: Peer) -> Source | None:
@@ -290,8 +289,6 @@ def _check_folder(folder: str, files: Sequence[File]) -> None:
 
 def _outer_format(name: str) -> str:
     """Return the format that a file's last extension stands for, ignoring any compression."""
-    extensions = (suffix.lower() for suffix in reversed(Path(name).suffixes))
-    last = next((suffix for suffix in extensions if suffix not in _COMPRESSIONS), "")
-    file_format = format_from_name(f"file{last}")
+    file_format = format_from_name(f"file{Path(without_compression(name)).suffix.lower()}")
     # A folder of web archives and their .cdx indexes can still be read as text.
     return "" if file_format == WARC else file_format

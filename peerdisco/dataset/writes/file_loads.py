@@ -16,11 +16,14 @@ import pyarrow as pa
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob
 from peerdisco.client.job import Job
+from peerdisco.client.jobs.receipts import Receipt
 from peerdisco.client.resolve import Peer
 from peerdisco.client.table_ids import table_id
 from peerdisco.dataset.building import add_schema_step
+from peerdisco.dataset.execution.finished import Result
 from peerdisco.dataset.execution.running import pin_listings
 from peerdisco.dataset.execution.skipped_files import run_on_whole_files
+from peerdisco.dataset.file_choice import refuse_repeated
 from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node, find_loads, is_idle_load, walk
 from peerdisco.dataset.plan.python_steps import Limit, Union
@@ -28,12 +31,15 @@ from peerdisco.dataset.plan.sql_steps import Sort
 from peerdisco.dataset.sources.deliveries import (
     COLUMNS,
     NAME,
+    NEW,
     VERSION,
+    Load,
     Record,
+    split_version,
 )
 from peerdisco.dataset.sources.items import items_source
 from peerdisco.dataset.sql.engine import literal
-from peerdisco.dataset.sql.expressions import Expression, expression
+from peerdisco.dataset.sql.expressions import expression
 from peerdisco.dataset.tables.schemas import UNKNOWN, lowercase_names
 from peerdisco.dataset.writes.committing import conflict
 from peerdisco.dataset.writes.jobs import WriteJobs
@@ -76,7 +82,9 @@ def is_load(rows: Node, target: str, mode: str) -> bool:
     if len(others) < len(tables) and mode != APPEND:
         raise BadJob(
             f"the query reads only the files that {shown(target)} lacks, so the table must keep "
-            "all its rows. Write it with mode='append'"
+            "all its rows. Write it with mode='append'. If the files update earlier rows, keep "
+            "each key's latest row in a second table, as the guide to schedules shows under "
+            "'Files that update earlier rows'"
         )
     return len(others) < len(tables)
 
@@ -91,24 +99,21 @@ def load_files(rows: Node, peer: Peer, request: Request, options: Mapping[str, A
     table.check_partitioning(request.partition_by or table.partition_by)
     _check_query(rows, jobs.cluster, request.target)
     staged, loads = run_on_whole_files(_prepare(rows, fraction_max), jobs.stage, fraction_max)
-    versions = {file.name: file.version for load in loads for file in load.files.values()}
-    replaced = {
-        name: load.replaced[name] for load in loads for name in versions.keys() & load.replaced
-    }
-    if not (len(staged.rows()) or replaced):
-        return staged.job
-    _check_columns(staged.schema)
-    names = ", ".join(map(literal, versions)) or "NULL"
-    condition = replace(expression(f"{NAME} IN ({names})"), shown="the files of the load")
-    request = replace(request, mode=REPLACE_WHERE, condition=condition)
-    merge = _FileMerge(
-        jobs, request, table, staged, rows.step if isinstance(rows.step, Sort) else None
-    )
-    emptied = replaced.keys() - merge.check_files(versions)
-    if emptied:
-        _check_files_are_empty(rows, emptied, partial(jobs.compute, "-check"))
-    job = merge.load(condition, versions, replaced)
-    jobs.discard_staged(staged)
+    replaced = dict(item for load in loads for item in load.replaced.items())
+    skipped = dict(item for load in loads for item in load.skipped.items())
+    copies = dict(item for load in loads for item in load.copies.items())
+    job = staged.job
+    loaded: set[str] = set()
+    if len(staged.rows()) or replaced:
+        _check_columns(staged.schema)
+        order = rows.step if isinstance(rows.step, Sort) else None
+        merge = _FileMerge(jobs, request, table, staged, order, loads)
+        loaded = merge.check_files()
+        files = (file for load in loads for file in load.files.values())
+        if emptied := {file.name for file in files if file.replaces} - loaded:
+            _check_files_are_empty(rows, emptied, partial(jobs.compute, "-check"))
+        job = jobs.finish(merge.load(replaced), staged)
+    job._receipt = Receipt(sorted(loaded), sorted(replaced), skipped, copies)  # noqa: SLF001
     return job
 
 
@@ -167,7 +172,7 @@ def _check_files_are_empty(rows: Node, names: Collection[str], compute: Compute)
                 _list_files(read if read.is_typed else add_schema_step(read, None), compute)
             )
             files = [file for file in files if file.name in found]
-        for file in (file for file in files if not file.is_empty):
+        for file in files:
             raise BadQuery(
                 f"the query leaves no row of the new version of {file.name}, which may be bad, so "
                 f"its old rows stay. Nothing was written. Repair the file. If it is right, "
@@ -215,25 +220,57 @@ def _refuse_rows(problem: str) -> BadQuery:
 class _FileMerge(Merge):
     """Replaces the rows of the files that a load has read."""
 
-    def check_files(self, versions: Mapping[str, str]) -> set[str]:
-        """Return the files that have new rows. Raises BadQuery if one was not read."""
+    def __init__(
+        self,
+        jobs: WriteJobs,
+        request: Request,
+        table: Table,
+        staged: Result,
+        order: Sort | None,
+        loads: Sequence[Load],
+    ) -> None:
+        self._loads = loads
+        self._files = {file.name: file for load in loads for file in load.files.values()}
+        self._unique: dict[str, str] = {}
+        """The names of the files that no other file may repeat, by their contents."""
+        names = dict.fromkeys([*self._files, *(name for load in loads for name in load.replaced)])
+        self._names = names.keys()
+        condition = expression(f"{NAME} IN ({', '.join(map(literal, names)) or 'NULL'})")
+        self._condition = replace(condition, shown="the files of the load")
+        request = replace(request, mode=REPLACE_WHERE, condition=self._condition)
+        super().__init__(jobs, request, table, staged, order)
+
+    def check_files(self) -> set[str]:
+        """Return the files that have new rows.
+
+        Raises BadQuery if one was not read, and BadInput if two have the same contents.
+        """
         names = set()
         for name, version in _list_files(
             self._read_new_rows(), partial(self._jobs.compute, "-check")
         ):
-            if name is None or version is None or versions.get(name) != version:
+            if name not in self._files or self._files[name].version != version:
                 raise _refuse_rows(f"a row names no file that was read: {(name, version)!r:.200}")
             names.add(name)
+        for load in (load for load in self._loads if load.same_contents != NEW):
+            for file in (f for f in load.files.values() if f.name in names and not f.is_empty):
+                first = self._unique.setdefault(file.contents, file.name)
+                if first != file.name:
+                    raise refuse_repeated(
+                        f"{file.name} has the same contents as {first}, which is new too",
+                        may_be_copy=load.same_contents is None,
+                    )
         return names
 
-    def load(self, condition: Expression, names: Collection[str], replaced: Record) -> Job:
-        """Commit the rows of the named files, and remove only the versions in `replaced`."""
+    def load(self, replaced: Record) -> Job:
+        """Commit the rows of the files, and remove only the versions in `replaced`."""
         target = self._request.target
-        match = Match(self._read_new_rows(), condition)
+        self._check_no_copy_was_loaded(self._table)
+        match = Match(self._read_new_rows(), self._condition)
         rewritten, rows = self._plan_rows(match)
         record = read_record(self._table, target, rewritten, partial(self._jobs.compute, "-check"))
         for name, versions in record.items():
-            if name in names and not versions.issubset(replaced.get(name, ())):
+            if name in self._names and not versions.issubset(replaced.get(name, ())):
                 raise conflict(target, f"another write has loaded {name}, and {_ONE_WRITE}")
         if self._new_rows:
             warn_of_missing_columns(target, self._layout, self._staged.schema)
@@ -245,6 +282,21 @@ class _FileMerge(Merge):
             self._new_rows,
         )
         return job
+
+    def _may_repeat(self, match: Match, before: Table, after: Table) -> bool:
+        self._check_no_copy_was_loaded(after)
+        return super()._may_repeat(match, before, after)
+
+    def _check_no_copy_was_loaded(self, table: Table) -> None:
+        """Raise WriteConflict if a write since `read` has loaded a copy of one of the files."""
+        target = self._request.target
+        for load in self._loads if self._unique else ():
+            added = [path for path in table.paths_with_rows if path not in load.parts]
+            record = read_record(table, target, added, partial(self._jobs.compute, "-check"))
+            for name, versions in record.items():
+                for version in versions.difference(load.record.get(name, ())):
+                    if self._unique.get(split_version(version)[1], name) != name:
+                        raise conflict(target, f"another write has loaded {name}, a copy of a file")
 
     def _read_new_rows(self) -> Node:
         return read_staged(self._staged, self._schema, self._layout)

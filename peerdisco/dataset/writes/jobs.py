@@ -6,6 +6,7 @@ from typing import Any
 
 import pyarrow as pa
 
+from peerdisco.client.job import Job
 from peerdisco.client.jobs.resumed_job import ended_job_spec
 from peerdisco.client.jobs.traits import recorded_query_times
 from peerdisco.client.resolve import Peer
@@ -78,19 +79,19 @@ class WriteJobs:
             with suppress(CommError):  # a job that is left over only takes space
                 self.cluster.purge(job)
 
-    def discard_staged(self, staged: Result) -> None:
-        """Purge the job that computed the new rows, unless the user may want to inspect it.
+    def finish(self, job: Job, staged: Result) -> Job:
+        """Return the last job of a write, which reports on the job that computed the new rows.
 
-        The job is kept if it has bad records, counters or files, or if `max_failed_inputs` is set.
+        That job is purged, unless it has bad records, counters or files, or `max_failed_inputs` is
+        set.
         """
         status = staged.job.status()
-        if not (
-            status.bad_records
-            or status.counters
-            or status.files
-            or self._options.get("max_failed_inputs")
-        ):
+        is_kept = status.bad_records or status.counters or status.files
+        if is_kept or self._options.get("max_failed_inputs"):
+            job._rows_job = staged.job  # noqa: SLF001 - Only writes need this.
+        else:
             self.discard(staged.job.name)
+        return job
 
     def name(self, suffix: str) -> str:
         name: str = self._options.get("name") or "dataset"

@@ -82,8 +82,7 @@ def merge(
         return staged.job  # there are no rows to add or remove, and no columns to create
     order = rows.step if isinstance(rows.step, Sort) else None
     job = Merge(jobs, request, table, staged, order).run(read, rows)
-    jobs.discard_staged(staged)
-    return job
+    return jobs.finish(job, staged)
 
 
 def read_staged(staged: Result, schema: pa.Schema, layout: Layout) -> Node:

@@ -53,8 +53,7 @@ def load_partitions(
         jobs.run(), build_node(rows.step, stored) if isinstance(rows.step, Sort) else stored
     )
     report_load(request, job.name, removed, len(staged.rows()))
-    jobs.discard_staged(staged)
-    return job
+    return jobs.finish(job, staged)
 
 
 def _list_replaced_parts(table: Table, new_rows: Node, compute: Compute) -> list[str]:

@@ -6,8 +6,9 @@ Each log is a tag. An entry is either a record, which is stored inline or as a b
 that nodes can read without decoding any record.
 """
 
+import zlib
 from base64 import b64decode, b64encode
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from peerdisco_common.codec import Message, decode, encode
 from peerdisco_common.rest.messages import RUN_HEADER as RUN_HEADER
@@ -39,6 +40,8 @@ SHRINK = "run-shrink:"
 """Precedes a table whose write was refused, because it would remove rows of an earlier load."""
 LOADED = "run-loaded:"
 """Precedes a sentence that reports how many rows a write of the interval has removed and added."""
+SKIPPED = "run-skipped:"
+"""Precedes an encoded `Skips`. Only the last marker about each job counts."""
 CLOSED = "run-closed:true"
 """The run has ended, so no attempt may add an entry."""
 INLINE = "run-data:"
@@ -54,6 +57,9 @@ FILES_ADVICE = (
     "Write large results to a tag, an object store or a shared folder, and create scratch files "
     "with tempfile"
 )
+
+SKIPS_BYTES_MAX = 12_000
+"""The size up to which a compressed `Skips` fits into an entry of a tag."""
 
 STOP_GRACE_S = 10.0
 """How long a program may clean up after SIGTERM before it is killed."""
@@ -104,6 +110,38 @@ def find_appends(entries: Iterable[str]) -> list[TableAppend]:
     Raises BadMessage or ValueError if an entry is invalid.
     """
     return [decode(b64decode(value), TableAppend) for value in find_markers(entries, APPEND)]
+
+
+class Skips(Message, frozen=True, array_like=True):
+    """The numbers of bad records and files that a job of a scheduled program has left out.
+
+    Attributes:
+        names: The names of the files, or as many of the last names as fit into a marker.
+    """
+
+    job: str
+    records: int
+    files: int
+    names: tuple[str, ...]
+
+
+def encode_skips(job: str, records: int, files: Collection[str]) -> str:
+    """Return the marker that reports what a job has left out."""
+    names = tuple(sorted(files))
+    while (
+        len(data := zlib.compress(encode(Skips(job, records, len(files), names)))) > SKIPS_BYTES_MAX
+    ):
+        names = names[(len(names) + 1) // 2 :]
+    return SKIPPED + b64encode(data).decode()
+
+
+def sum_skips(entries: Iterable[str]) -> Skips:
+    """Return all that the jobs in a journal have left out."""
+    markers = (zlib.decompress(b64decode(value)) for value in find_markers(entries, SKIPPED))
+    jobs = {skips.job: skips for skips in (decode(data, Skips) for data in markers)}.values()
+    names = tuple(dict.fromkeys(name for skips in jobs for name in skips.names))
+    unnamed = sum(skips.files - len(skips.names) for skips in jobs)
+    return Skips("", sum(skips.records for skips in jobs), len(names) + unnamed, names)
 
 
 def journal_tag(run: str) -> str:

@@ -97,6 +97,14 @@ class Sheet:
         return rows
 
 
+def identify_sheet(file: BinaryIO, name: str, choice: str | int | None) -> str:
+    """Return the name of the chosen sheet, or "" if no other sheet has data. Raises BadRow."""
+    book = open_workbook(file, name)
+    sheet = _choose_sheet(book, name, choice)
+    others = (other for other in book.names if other != sheet)
+    return sheet if any(next(_read_rows(book, name, other), None) for other in others) else ""
+
+
 def check_footer(file: str, rows: Sequence[Row], sheet: Sheet, *, has_label: bool = True) -> str:
     """Return an error message if a sheet's rows end with a note, or else "".
 

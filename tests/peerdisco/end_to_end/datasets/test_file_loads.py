@@ -1,5 +1,6 @@
 """`read(..., not_in=table)`: every file's rows are in the table exactly once."""
 
+import gzip
 import os
 import shutil
 from concurrent.futures import ThreadPoolExecutor
@@ -9,9 +10,13 @@ from pathlib import Path
 
 import pandas as pd
 import pytest
+from blake3 import blake3
 
 import peerdisco
 from peerdisco import DDFS, BadInput, BadJob, BadQuery, WriteConflict, from_items, read
+from peerdisco.client.jobs.receipts import Receipt
+from peerdisco.dataset.sources import contents
+from peerdisco.dataset.sources.contents import Scanner
 from peerdisco.dataset.sources.files import File
 from peerdisco.dataset.writes.table import Table
 from tests.peerdisco.end_to_end.conftest import Nodes
@@ -48,11 +53,14 @@ def deliver(name, *ids):
     return path
 
 
-def load(table, source="in", replace_changed=False, schema=None, **options):
-    rows = read(source, schema=schema, not_in=table, replace_changed=replace_changed).filter(
-        "id > 0"
-    )
+def load(table, source="in", replace_changed=False, schema=None, same_contents=None, **options):
+    rules = {"replace_changed": replace_changed, "same_contents": same_contents}
+    rows = read(source, schema=schema, not_in=table, **rules).filter("id > 0")
     return rows.write(table, mode="append", **options)
+
+
+def list_names(paths):
+    return sorted(map(os.path.basename, paths))
 
 
 def list_ids(table):
@@ -73,9 +81,10 @@ def test_late_files_are_loaded_and_files_that_have_left_keep_their_rows(table):
     version = get_version(table)
     load(table)
     assert get_version(table) == version
-    assert read(table).sort("id desc").take(1) == [
-        {"id": 3, "source_file": str(late.resolve()), "source_version": "5-0"}
-    ]
+    (row,) = read(table).sort("id desc").take(1)
+    assert row["source_file"] == str(late.resolve())
+    assert row["source_version"].startswith("5-0 b3-5-")
+    assert row["source_version"].endswith(blake3(late.read_bytes()).hexdigest(16))
     assert list_ids(table) == [1, 2, 3]
 
 
@@ -124,9 +133,14 @@ def test_a_changed_file_is_refused_or_replaces_its_rows(table, form):
         load(table, replace_changed=True, schema={"id": int}, max_failed_inputs=0.5)
     assert list_ids(table) == [3, 4, 10, 20, 30]
 
-    deliver(f"a.{form}") if form == "parquet" else changed.write_bytes(b"")
-    load(table, replace_changed=True)
-    assert list_ids(table) == [3, 4]
+    for nothing in (b"", gzip.compress(b"")):
+        changed.write_bytes(nothing)
+        with pytest.raises(BadInput, match=rf"a\.{form}: it is empty now"):
+            load(table, replace_changed=True)
+    if form != "jsonl":  # Only a file with columns can say that it has no rows.
+        deliver(f"a.{form}")
+        assert list_names(load(table, replace_changed=True).receipt().replaced) == [f"a.{form}"]
+        assert list_ids(table) == [3, 4]
 
 
 def test_a_bad_file_is_skipped_whole_named_and_tried_again(table):
@@ -293,25 +307,144 @@ def test_the_record_follows_a_compaction_a_revert_and_a_deletion(table):
     assert list_ids(table) == [1, 2]
 
 
-def test_a_loaded_file_that_was_moved_is_refused(table):
+def test_a_copy_is_refused_skipped_or_loaded_as_the_user_says(table):
     deliver("a.csv", 1)
     load(table)
-    shutil.move("in", "moved")
-    with pytest.raises(BadInput, match=r"moved/a\.csv seems to be .*/in/a\.csv"):
-        load(table, "moved")
+    shutil.copytree("in", "shared", copy_function=shutil.copy)
+    with pytest.raises(BadInput, match=r"shared/a\.csv has the same contents as .*/in/a\.csv"):
+        load(table, "shared")
+    receipt = load(table, "shared", same_contents="copy").receipt()
+    assert receipt.copies == {os.path.abspath("shared/a.csv"): os.path.abspath("in/a.csv")}
+    Path("shared/a.csv").write_text("id\n7\n")
+    with pytest.raises(BadInput, match=r"shared/a\.csv was a copy of .*/in/a\.csv"):
+        load(table, "shared", same_contents="copy", replace_changed=True)
+    deliver("b.csv", 1)
+    load(table, same_contents="new")
+    load(table)
+    assert list_ids(table) == [1, 1]
 
 
-def test_a_file_that_was_loaded_during_its_upload_is_refused(table):
-    upload = Path("in/a.csv.tmp")
-    upload.write_text("id\n1\n")
-    read("in", "csv", not_in=table).write(table, mode="append")
-    upload.write_text("id\n1\n2\n")
-    upload.rename("in/a.csv")
-    with pytest.raises(BadInput, match=r"a\.csv\.tmp, which seems to have been an earlier form"):
+def test_equal_new_files_are_compared_only_if_they_have_rows(table):
+    for name, ids in {"a": [], "b": [], "c": [-1], "d": [-1], "e": [1]}.items():
+        deliver(f"{name}.csv", *ids)
+    assert list_names(load(table).receipt().loaded) == ["e.csv"]
+    deliver("f.csv", 2)
+    deliver("g.csv", 2)
+    with pytest.raises(BadInput, match=r"g\.csv has the same contents as .*f\.csv, which is new"):
         load(table)
-    from_items([]).write(table, replace_where="source_file like '%.tmp'")
+    load(table, same_contents="copy")
+    assert list_ids(table) == [1, 2]
+
+
+def test_a_touched_or_compressed_file_is_unchanged_and_is_read_only_once(table, monkeypatch):
+    touched, compressed, _ = deliver("a.csv", 1), deliver("b.csv", 2), deliver("c.csv", 3)
+    load(table)
+    os.utime(touched, (0, 0))
+    Path("in/b.csv.gz").write_bytes(gzip.compress(compressed.read_bytes()))
+    compressed.unlink()
+    version = get_version(table)
+    assert load(table).receipt() == Receipt()
+    with monkeypatch.context() as patch:
+        patch.setattr(Scanner, "_scan", lambda *_, **__: pytest.fail("a file was read again"))
+        load(table)
+    assert get_version(table) == version
+    Path("in/b.csv.gz").write_bytes(gzip.compress(b"id\n20\n"))
+    load(table, replace_changed=True)
+    assert list_ids(table) == [1, 3, 20]
+
+
+@pytest.mark.filterwarnings("ignore:skipped")
+def test_a_rotated_log_takes_the_place_of_its_earlier_rows(table):
+    log = deliver("log.jsonl", 1)
+    load(table)
+    deliver("log.jsonl", 1, 2).rename("in/log.1.jsonl")
+    with pytest.raises(BadInput, match=r"log\.1\.jsonl begins with the whole contents of"):
+        load(table)
+    deliver("log.jsonl", 3)
+    receipt = load(table, same_contents="copy").receipt()
+    assert list_names(receipt.loaded) == ["log.1.jsonl", "log.jsonl"]
+    assert (list_names(receipt.replaced), list_ids(table)) == (["log.jsonl"], [1, 2, 3])
+
+    # Whichever of the two files is bad, no row is doubled or lost.
+    options = {"replace_changed": True, "schema": {"id": int}, "max_failed_inputs": 0.9}
+    rotated = Path("in/log.2.jsonl")
+    rotated.write_bytes(log.read_bytes() + b"{")
+    deliver("log.jsonl", 4)
+    assert list_names(load(table, **options).receipt().skipped) == ["log.2.jsonl", "log.jsonl"]
+    assert list_ids(table) == [1, 2, 3]
+    rotated.write_bytes(rotated.read_bytes()[:-1])
+    log.write_text("{")
+    load(table, **options)
+    assert list_ids(table) == [1, 2, 3]
+
+
+def test_a_file_that_changes_before_its_rows_are_stored_is_bad(table):
+    growing, _ = deliver("a.csv", 1), deliver("b.csv", 2)
+    rows = read("in", not_in=table)
+    with growing.open("a") as file:
+        file.write("3")
+    with pytest.raises(BadInput, match=r"a\.csv: it has changed since read was called"):
+        rows.write(table, mode="append")
+    with pytest.warns(UserWarning, match=r"skipped .*a\.csv"):
+        rows.write(table, mode="append", max_failed_inputs=0.5)
+    assert list_ids(table) == [2]
+
+
+def test_a_copy_that_another_load_has_added_meanwhile_is_a_conflict(table):
+    deliver("a.csv", 1)
+    shutil.copytree("in", "shared")
+    rows = read("shared", not_in=table)
+    load(table)
+    with pytest.raises(WriteConflict, match=r"another write has loaded .*in/a\.csv"):
+        rows.write(table, mode="append")
+
+
+def test_each_sheet_is_loaded_once_however_it_is_named(table):
+    with pd.ExcelWriter("in/march.xlsx") as book:
+        for number, sheet in enumerate(("North", "South"), 1):
+            pd.DataFrame({"id": [number]}).to_excel(book, sheet_name=sheet, index=False)
+    for sheet in ("North", "South", "North"):
+        read("in", sheet=sheet, not_in=table).write(table, mode="append")
+    with pytest.raises(BadInput, match=r"march\.xlsx#1 has the same contents as .*#South"):
+        read("in", sheet=1, not_in=table)
+    assert list_ids(table) == [1, 2]
+
+
+def test_the_returned_job_reports_what_was_skipped(table):
+    Path("in/a.csv").write_text("id\n1\ntwo\n")
+    Path("in/cut.csv.gz").write_bytes(gzip.compress(b"id\n" + b"7\n" * 10**6)[:-300])
+    with pytest.warns(UserWarning, match="cut.csv.gz is damaged|results lack"):
+        job = load(table, schema={"id": int}, max_bad_records=1, max_failed_inputs=0.5)
+    assert list_names(job.receipt().skipped) == ["cut.csv.gz"]
+    rows = read("in/a.csv", schema={"id": int})
+    upsert = rows.write(f"{table}-2", mode="upsert", key="id", max_bad_records=1)
+    assert [[record.line for record in one.bad_records()] for one in (job, upsert)] == [[3], [3]]
+
+
+def test_a_job_reads_large_stored_files_for_their_digests(table, monkeypatch):
+    inbox = table.removeprefix("tag://") + ":inbox"
+    DDFS().push(inbox, [deliver("a.csv", 1)])
+    DDFS().chunk(inbox, [deliver("b.csv", *range(2, 3000))], chunk_size=2000)
+    load(table)
+    monkeypatch.setattr(contents, "CLIENT_BYTES_MAX", 0)
+    monkeypatch.setattr(contents, "_open", lambda *_: pytest.fail("the client has read a file"))
+    assert len(load(table, f"tag://{inbox}", same_contents="copy").receipt().copies) == 2
+
+
+def test_rows_without_digests_are_matched_as_in_release_0_11(table):
+    deliver("a.csv", 1)
+    load(table)
+    rows = read(table).with_columns(source_version="split_part(source_version, ' b3-', 1)")
+    rows.write(table, mode="replace")
+    deliver("b.csv", 2)
     load(table)
     assert list_ids(table) == [1, 2]
+    os.mkdir("in/done")
+    shutil.copy("in/a.csv", "in/done")
+    with pytest.raises(BadInput, match=r"done/a\.csv has the same contents as"):
+        load(table)
+    with pytest.raises(BadInput, match=r"done/a\.csv seems to be .*/in/a\.csv"):
+        load(table, "in/done")
 
 
 def test_codes_that_look_like_numbers_on_one_day_stay_strings(table):

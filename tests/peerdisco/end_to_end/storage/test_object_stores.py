@@ -281,3 +281,7 @@ def test_each_object_is_loaded_once(place, nodes):
     with pytest.raises(BadInput, match=r"in/a\.csv has changed"):
         load()
     assert load(replace_changed=True) == [2, 3]
+    for number in (4, 5):
+        place.admin.pipe_file(f"{place.url}/in/day={number}.csv", b"n\n%d\n" % number)
+    place.admin.copy(f"{place.url}/in/day=5.csv", f"{place.url}/in/copy.csv")
+    assert load(same_contents="copy") == [2, 3, 4, 5]
