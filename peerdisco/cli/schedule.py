@@ -97,7 +97,8 @@ def list_schedules(cluster: Cluster, output: Printer) -> None:
             view.state,
             view.describe_timing(),
             view.format_time(view.next_time),
-            view.runs[0].state if view.runs else "-",
+            (view.runs[0].state if view.runs else "-")
+            + (f", skipped {view.skipped.describe_counts()}" if view.skipped else ""),
         )
         for view in views
     ]
@@ -128,6 +129,7 @@ def show_schedule(name: str, cluster: Cluster, output: Printer) -> None:
         "Next run": view.next_time and view.format_time(view.next_time),
         "Done until": view.since and view.format_time(view.since),
         "Last error": view.error,
+        "Skipped": view.skipped and f"{view.skipped.describe()}, in the run {view.skipped.run}",
         "Backfill": view.describe_backfill_error(),
         "Trigger": view.is_triggered and "waiting to start",
         "Dropped": view.describe_dropped(),
@@ -175,7 +177,8 @@ def trigger_schedule(name: str, wait: bool, cluster: Cluster, output: Printer) -
     with warnings_printed():
         view = cluster.schedules.trigger(name, wait=wait)
     if wait:
-        output.value(view, f"The run of the schedule {name} has succeeded.")
+        skipped = f", but has skipped {view.skipped.describe()}" if view.skipped else ""
+        output.value(view, f"The run of the schedule {name} has succeeded{skipped}.")
     else:
         output.value(view, f"Triggered the schedule {name}.{_describe_active(view)}")
 

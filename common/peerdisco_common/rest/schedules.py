@@ -171,6 +171,35 @@ class ScheduledRunView(msgspec.Struct, frozen=True, kw_only=True):
         return "backfill" if self.is_backfill else self.cause
 
 
+class SkippedView(msgspec.Struct, frozen=True, kw_only=True):
+    """The bad files and records that the jobs of a scheduled run have left out.
+
+    Attributes:
+        run: The name of the run.
+        new_files: How many of the files the previous run did not skip.
+        names: The names of the first few of the new files, or of all files if none is new. It is
+            empty if many other schedules have skipped files too.
+    """
+
+    run: str
+    files: int
+    records: int
+    new_files: int
+    names: tuple[str, ...]
+
+    def describe_counts(self) -> str:
+        """Return a phrase such as `2 files and 5 bad records`."""
+        counts = {"file": self.files, "bad record": self.records}
+        return " and ".join(plural(count, noun) for noun, count in counts.items() if count)
+
+    def describe(self) -> str:
+        """Return the counts, followed by the names of some files."""
+        more = (self.new_files or self.files) - len(self.names)
+        names = ", ".join(self.names) + (f" and {more:,} more" if more > 0 else "")
+        label = "new: " if 0 < self.new_files < self.files else ""
+        return self.describe_counts() + (f" ({label}{names})" if self.names else "")
+
+
 class ScheduleView(msgspec.Struct, frozen=True, kw_only=True):
     """The settings and state of a schedule, without its program's code.
 
@@ -195,6 +224,8 @@ class ScheduleView(msgspec.Struct, frozen=True, kw_only=True):
         is_triggered: Whether a trigger waits for the start of its run.
         dropped: The waiting requests that a pause, a hold or a new `since` has cancelled:
             `trigger`, `backfill` or `trigger and backfill`. The next request or run clears it.
+        skipped: What the latest run to skip anything has left out, until a later regular run
+            succeeds without skipping anything.
     """
 
     name: str
@@ -223,6 +254,7 @@ class ScheduleView(msgspec.Struct, frozen=True, kw_only=True):
     options: dict[str, str] = msgspec.field(default_factory=dict)
     is_triggered: bool = False
     dropped: str = ""
+    skipped: SkippedView | None = None
 
     def describe_dropped(self) -> str:
         """Return a sentence about the cancelled requests, or "" if there are none."""

@@ -15,6 +15,7 @@ class Event(enum.StrEnum):
     HELD = "schedule_held"
     OVERDUE = "schedule_overdue"
     REVOKED = "schedule_revoked"
+    SKIPPED = "schedule_skipped"
     RECOVERED = "schedule_recovered"
     SUCCEEDED = "schedule_succeeded"
     TOLERANCE_LOST = "fault_tolerance_lost"

@@ -183,6 +183,10 @@ def _follow_runs(cursor: Cursor, view: ScheduleView, reports: list[Report]) -> C
             if is_troubled and not has_failed:
                 reports.append(Report(Event.RECOVERED, view.name, run.name))
             is_troubled = has_failed
+        skipped = view.skipped
+        if skipped and skipped.run == run.name and (skipped.records or skipped.new_files):
+            detail = skipped.describe() if skipped.new_files else skipped.describe_counts()
+            reports.append(Report(Event.SKIPPED, view.name, run.name, detail))
     return replace(cursor, runs=_newest_names(finished), is_troubled=is_troubled)
 
 

@@ -24,6 +24,10 @@ _SENTENCES: dict[str, tuple[str, str]] = {
         "The schedule `{schedule}` is paused",
         "To continue it, run `peerdisco schedule resume {schedule}`.",
     ),
+    Event.SKIPPED: (
+        "A run of the schedule `{schedule}` has skipped bad input",
+        "For the reasons, run `peerdisco job logs {run}`.",
+    ),
     Event.RECOVERED: ("The schedule `{schedule}` has recovered", "Its latest run has succeeded."),
     Event.SUCCEEDED: ("A {kind} of the schedule `{schedule}` has succeeded", ""),
     Event.TOLERANCE_LOST: (

@@ -22,10 +22,10 @@ import math
 from contextlib import suppress
 from typing import NamedTuple
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from peerdisco.node.schedules.cron import latest_due, next_due
-from peerdisco.node.schedules.state import Contents, Hold, Interval, Run, Schedule
+from peerdisco.node.schedules.state import Contents, Hold, Interval, Run, Schedule, Skipped
 from peerdisco.spec.reports import run_logs
 from peerdisco_common.display import few
 from peerdisco_common.rest.schedules import (
@@ -34,6 +34,7 @@ from peerdisco_common.rest.schedules import (
     RunState,
     ScheduledRunView,
     ScheduleView,
+    SkippedView,
 )
 from peerdisco_common.urls import tag_url
 
@@ -84,6 +85,7 @@ class Outcome(NamedTuple):
         doubled_tables: The tables that would contain duplicate rows if the run were repeated.
         has_rewritten, shrinking_table: See `HoldView`.
         loads: See `ScheduledRunView`.
+        skipped: The bad files and records that the run has left out, if any.
     """
 
     state: RunState
@@ -97,6 +99,7 @@ class Outcome(NamedTuple):
     has_rewritten: bool = False
     shrinking_table: str = ""
     loads: int = 0
+    skipped: Skipped | None = None
 
 
 # Times.
@@ -295,6 +298,8 @@ def end_run(schedule: Schedule, outcome: Outcome, now: Now) -> Schedule:
     ended = replace(schedule, runs=(run, *earlier), active=None)
     if not run.is_backfill:
         ended = replace(ended, error=error)
+    if outcome.skipped or (run.state is RunState.DONE and not run.is_backfill):
+        ended = replace(ended, skipped=outcome.skipped)
     if must_hold(schedule, outcome):
         dropped = "trigger" if schedule.is_triggered else schedule.dropped
         return replace(ended, hold=_build_hold(run, outcome), is_triggered=False, dropped=dropped)
@@ -492,6 +497,7 @@ def describe(name: str, schedule: Schedule, now: Now) -> ScheduleView:
         may_append=may_append(schedule),
         is_triggered=schedule.is_triggered,
         dropped=schedule.dropped,
+        skipped=SkippedView(**asdict(schedule.skipped)) if schedule.skipped else None,
     )
 
 

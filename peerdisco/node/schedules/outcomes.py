@@ -5,6 +5,7 @@ closed when the run ends. The journal therefore lists every append that can ever
 """
 
 from collections.abc import Sequence
+from itertools import accumulate
 
 from peerdisco.errors import BadQuery
 from peerdisco.node.coordination.catalog.job_records import JobRecords
@@ -16,11 +17,16 @@ from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.record_messages import RecordState
 from peerdisco.node.coordination.state.status_messages import ArchivedJob, JobStatus
 from peerdisco.node.schedules.core import Outcome
+from peerdisco.node.schedules.state import Skipped
 from peerdisco.spec.reports import run_logs
-from peerdisco.spec.reports.run_logs import TableAppend
+from peerdisco.spec.reports.run_logs import Skips, TableAppend
 from peerdisco.spec.reports.safe_texts import describe_last_frame
 from peerdisco.spec.writing.written_output import is_tag
 from peerdisco_common.rest.schedules import RunState
+
+NAMES_BYTES_MAX = 400
+NAMING_SCHEDULES_MAX = 20
+"""The schedules' register has room for the names of skipped files of only this many schedules."""
 
 
 class StillWriting(Exception):
@@ -28,17 +34,19 @@ class StillWriting(Exception):
 
 
 async def find_outcome(
-    ports: Ports, jobs: Jobs, run: JobStatus
+    ports: Ports, jobs: Jobs, run: JobStatus, skipped: Skipped | None = None
 ) -> tuple[Outcome, Sequence[TableAppend]]:
     """Determine how a scheduled run has ended.
 
     The outcome includes the tables to which a retry would append the same rows twice.
+    `skipped` is what the schedule has noted about an earlier run.
 
     Raises StillWriting, JobUnreachable and storage errors.
     """
     state, error = classify_run(run)
-    _, journal = await ports.tags.entries(run_logs.journal_tag(run.name))
-    entries = [urls[0] for urls in reversed(journal)]
+    entries = await _read_journal(ports, run.name)
+    skips = run_logs.sum_skips(entries)
+    earlier = await _read_journal(ports, skipped.run) if skipped and skips.files else []
     refused = frozenset(run_logs.find_markers(entries, run_logs.REFUSED))
     appends = [
         append for append in run_logs.find_appends(entries) if append.operation not in refused
@@ -64,8 +72,27 @@ async def find_outcome(
         has_rewritten=any(append.is_rewrite for append in doubling),
         shrinking_table="".join(run_logs.find_markers(entries, run_logs.SHRINK)[-1:]),
         loads=len(run_logs.find_markers(entries, run_logs.LOADED)),
+        skipped=_compare_skips(run.name, skips, run_logs.sum_skips(earlier)),
     )
     return outcome, doubling
+
+
+async def _read_journal(ports: Ports, run: str) -> list[str]:
+    _, journal = await ports.tags.entries(run_logs.journal_tag(run))
+    return [urls[0] for urls in reversed(journal)]
+
+
+def _compare_skips(run: str, skips: Skips, earlier: Skips) -> Skipped | None:
+    """Summarize what a run has skipped, and which of its files are new since an earlier run."""
+    if not (skips.files or skips.records):
+        return None
+    new = sorted(set(skips.names).difference(earlier.names))
+    names = new or skips.names
+    ends = accumulate(len(name.encode()) + 2 for name in names)
+    fitting = [name for name, end in zip(names, ends, strict=True) if end <= NAMES_BYTES_MAX]
+    shown = fitting or ["..." + name[-NAMES_BYTES_MAX // 4 :] for name in names[:1]]
+    new_files = max(len(new), skips.files - earlier.files)
+    return Skipped(run, skips.files, skips.records, new_files, tuple(shown))
 
 
 def classify_run(run: JobStatus) -> tuple[RunState, str]:

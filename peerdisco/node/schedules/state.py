@@ -118,6 +118,16 @@ class Hold(Message, frozen=True, array_like=True):
     shrinking_table: str = ""
 
 
+class Skipped(Message, frozen=True, array_like=True):
+    """The bad files and records that a run has left out. See `SkippedView` for the fields."""
+
+    run: str
+    files: int
+    records: int
+    new_files: int
+    names: tuple[str, ...]
+
+
 class Hidden(Message, frozen=True, array_like=True):
     """The fields that releases up to 0.10.0 have moved aside in a schedule; see `stored_form.py`.
 
@@ -165,7 +175,7 @@ class Schedule(Message, frozen=True, array_like=True):
             `hold`, by which its retries are recognized.
         allow_shrink: Whether the next regular run may remove rows of an earlier load.
         hidden: Set only in the stored form.
-        dropped: See `ScheduleView`.
+        dropped, skipped: See `ScheduleView`.
     """
 
     definition: Definition
@@ -199,6 +209,7 @@ class Schedule(Message, frozen=True, array_like=True):
     allow_shrink: bool = False
     hidden: Hidden | None = None
     dropped: str = ""
+    skipped: Skipped | None = None
 
     @property
     def regular_runs(self) -> list[Run]:

@@ -15,7 +15,7 @@ class ScheduleAlerts(Message, frozen=True, array_like=True):
 
     A schedule is failed, overdue or held. Held means that it is stopped after a failed run, until a
     person decides how to continue. A held schedule is also counted as failed, but is named only as
-    held.
+    held. A schedule is skipping if its latest run has left out bad files or records.
     """
 
     failed: int = 0
@@ -24,6 +24,8 @@ class ScheduleAlerts(Message, frozen=True, array_like=True):
     overdue_names: str = ""
     held: int = 0
     held_names: str = ""
+    skipping: int = 0
+    skipping_names: str = ""
 
     def notices(self) -> list[str]:
         """Return the warnings about job schedules that `peerdisco status` shows."""
@@ -32,15 +34,17 @@ class ScheduleAlerts(Message, frozen=True, array_like=True):
             "Failed": self.failed_names,
             "Overdue": self.overdue_names,
         }
-        return [
-            f"{kind} schedules: {names}. See `peerdisco schedule show NAME`."
-            for kind, names in kinds.items()
-            if names
-        ]
+        notices = [f"{kind} schedules: {names}" for kind, names in kinds.items() if names]
+        if self.skipping:
+            names = self.skipping_names or self.skipping
+            notices.append(f"Schedules that have skipped bad files or records: {names}")
+        return [f"{notice}. See `peerdisco schedule show NAME`." for notice in notices]
 
 
-def encode_alerts(failed: Sequence[str], overdue: Sequence[str], held: Sequence[str]) -> bytes:
-    """Encode the failed, overdue and stopped schedules for gossip, or return b"" if none exist."""
+def encode_alerts(
+    failed: Sequence[str], overdue: Sequence[str], held: Sequence[str], skipping: Sequence[str] = ()
+) -> bytes:
+    """Encode the schedules that have a problem for gossip, or return b"" if none exist."""
     alerts = ScheduleAlerts(
         failed=len(failed),
         overdue=len(overdue),
@@ -48,8 +52,11 @@ def encode_alerts(failed: Sequence[str], overdue: Sequence[str], held: Sequence[
         overdue_names=few(overdue),
         held=len(held),
         held_names=few(held),
+        skipping=len(skipping),
+        # Gossip has room for three lists of names.
+        skipping_names="" if failed and overdue and held else few(skipping),
     )
-    return encode(alerts) if failed or overdue or held else b""
+    return encode(alerts) if failed or overdue or held or skipping else b""
 
 
 def find_alerts(living: Iterable[Member]) -> ScheduleAlerts:

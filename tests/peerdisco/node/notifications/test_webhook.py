@@ -94,6 +94,45 @@ def test_the_commands_set_test_and_remove_the_webhook(cluster, receiver, run):
 
 
 @pytest.mark.ci
+@pytest.mark.ci
+def test_skipped_files_and_records_are_reported_until_a_run_skips_nothing(
+    cluster, receiver, run, tmp_path
+):
+    pytest.importorskip("duckdb")
+
+    def trigger(**files):
+        for name, text in files.items():
+            (tmp_path / f"{name}.csv").write_text(text)
+        result = run("schedule", "trigger", "load", "--wait")
+        assert result.exit_code == 0, result.output
+
+    def list_details():
+        return [message["detail"] for _, _, message in receiver.requests]
+
+    (tmp_path / "program").mkdir()
+    program = tmp_path / "program/load.py"
+    program.write_text(
+        f"import peerdisco\nsource = '{tmp_path}/*.csv'\n"
+        "new = peerdisco.read(source, schema={'n': int}, not_in='tag://skipping')\n"
+        "new.write('tag://skipping', mode='append', max_failed_inputs=0.9, max_bad_records=5)\n"
+    )
+    cluster.webhook.set(receiver.url)
+    run("schedule", "add", "load", str(program), "--cron", "0 0 1 1 *")
+    trigger(a="n\n1\ntwo\n", b="other\n2\n")
+    assert "done, skipped 1 file and 1 bad record" in run("schedule", "list").output
+    assert f"({tmp_path}/b.csv)" in run("schedule", "show", "load").output
+    wait_until(lambda: "bad files or records: load" in run("status").output, "the notice")
+    wait_until(list_details, "the first message")
+    trigger(c="other\n3\n")
+    wait_until(lambda: list_details()[1:], "the second message")
+    assert list_details() == [
+        f"1 file and 1 bad record ({tmp_path}/b.csv)",
+        f"2 files (new: {tmp_path}/c.csv)",
+    ]
+    trigger(b="n\n2\n", c="n\n3\n")
+    assert cluster.schedules.show("load").skipped is None
+
+
 def test_mistakes_are_explained_without_the_url(cluster, receiver):
     def check(reason, action, *arguments, **options):
         with pytest.raises(PeerdiscoError, match=reason) as error:

@@ -9,12 +9,14 @@ from msgspec.structs import replace
 from peerdisco.node.schedules import core, requests
 from peerdisco.node.schedules.core import Authors, Now, Outcome
 from peerdisco.node.schedules.cron import latest_due, next_due
+from peerdisco.node.schedules.outcomes import NAMES_BYTES_MAX, NAMING_SCHEDULES_MAX
 from peerdisco.node.schedules.state import (
     Contents,
     Definition,
     Interval,
     Policy,
     Schedule,
+    Skipped,
 )
 from peerdisco.node.schedules.store import KEPT_RUNS_MAX, SCHEDULES_MAX
 from peerdisco.node.status.schedule_alerts import encode_alerts
@@ -175,12 +177,16 @@ def test_the_limits_fit_into_a_register_and_into_gossip():
     runs = [replace(run, version=200, duration_s=60_000) for run in full.runs]
     runs[1] = replace(runs[1], error=text)
     full = replace(full, runs=tuple(runs), error=text, problem=text, previous_tag="t" * 80)
-    running = replace(full, active=definition)
+    skipped = Skipped("r" * 90, 10**6, 10**9, 10**6, ())
+    running = replace(full, active=definition, skipped=skipped)
     held = core.end_run(running, APPENDED._replace(doubled_tables=("t" * 511,) * 99), on(22))
-    assert SCHEDULES_MAX * max(len(encode(running)), len(encode(held))) < VALUE_BYTES_MAX
+    assert (
+        SCHEDULES_MAX * max(len(encode(running)), len(encode(held)))
+        < VALUE_BYTES_MAX - NAMING_SCHEDULES_MAX * NAMES_BYTES_MAX
+    )
     assert SCHEDULES_MAX * core.HISTORY_RUNS_MIN == KEPT_RUNS_MAX
     failed, overdue, held = ([letter * 48] * SCHEDULES_MAX for letter in "foh")
-    assert len(encode_alerts(failed, overdue, held)) <= METADATA_VALUE_BYTES_MAX
+    assert len(encode_alerts(failed, overdue, held, held)) <= METADATA_VALUE_BYTES_MAX
 
 
 def run_once(schedule, day, outcome):
