@@ -171,6 +171,14 @@ def _base_verdict(
         # A suspected node may only be slow. Do not report an outage that depends on suspects.
         if margin < 0 and suspects and (survives_deaths or usual + len(suspects) >= 0):
             return _in_doubt(count, silent, suspects)
+        # A faulty node still votes as far as it can, so only an actual lack of votes is an outage.
+        if usual < 0 <= usual + len(faulty_stores) and margin < 0:
+            lacking = (
+                f", {len(silent)} not responding ({_describe_nodes(silent)})" if silent else ""
+            )
+            advice = "Restart the nodes that do not respond." if silent else ""
+            headline = f"{count}{lacking}; some jobs and tags depend on a faulty node, and may fail"
+            return Verdict(level=Level.DANGER, headline=headline, detail=advice)
         if not silent:
             verdict = _report_margin(count, margin, at_limit="no other node may fail")
             return _with_pending(verdict, facts.lacking)

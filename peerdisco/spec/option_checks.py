@@ -27,6 +27,8 @@ AUTO = "auto"
 """The value of `partitions` with which reduces are sized by the data."""
 FILES_DIRECTORY = "lib"
 """Where tasks find the `required_files` that are given as a list, in their working directory."""
+FILES_BYTES_MAX = 256 << 20
+"""Larger `required_files` are refused before they are read, because no job pack could hold them."""
 SAME = "same"
 """The value of `packages` for the client's versions of what the job imports."""
 SCRIPT = "script"
@@ -215,6 +217,11 @@ def required_files(name: str, files: Any) -> dict[str, bytes]:
         return {with_slashes(path): content for path, content in files.items()}
     try:
         paths = list(map(Path, [files] if isinstance(files, str | os.PathLike) else files))
+        if sum(path.stat().st_size for path in set(paths)) > FILES_BYTES_MAX:
+            raise BadOption(
+                f"{name} take up more than {FILES_BYTES_MAX >> 20} MiB: put large data where the "
+                "tasks can open it, such as a tag, a shared folder or an object store"
+            )
         contents = {f"{FILES_DIRECTORY}/{path.name}": path.read_bytes() for path in paths}
     except TypeError:
         raise BadOption(

@@ -161,7 +161,9 @@ def test_the_advised_command_uses_ids_for_nodes_with_equal_names():
     [
         (3, 0, 3, Level.WARNING, 0, "3 nodes alive, 1 of them faulty (n0: no disk); no other node"),
         (7, 0, 5, Level.WARNING, 1, "faulty (n0: no disk); can lose 1 more"),
-        (2, 1, 3, Level.DANGER, 0, "1 not responding (n2); some jobs and tags are unavailable"),
+        (2, 1, 3, Level.DANGER, 0, "(n2); some jobs and tags depend on a faulty node, and may"),
+        (2, 0, 3, Level.DANGER, 0, "no disk); some jobs and tags depend on a faulty node"),
+        (1, 2, 3, Level.DANGER, 0, "some jobs and tags are unavailable"),
     ],
 )
 def test_a_faulty_node_does_not_count(alive, dead, replicas, level, can_lose, words):

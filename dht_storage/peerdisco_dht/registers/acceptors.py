@@ -60,10 +60,14 @@ class Acceptors:
     def __init__(self, context: StorageContext, rows: AcceptorRows) -> None:
         self._context = context
         self._rows = rows
-        self._timeout_s = context.config.call_timeout_s
         self._batcher: Batcher[_EpochRequest, AcceptorResponse] = Batcher(
             self._send, _estimate_size, context.background, CALLS_MAX
         )
+
+    @property
+    def timeout_s(self) -> float:
+        """The timeout of a call that waits for disks."""
+        return self._context.config.call_timeout_s + self._rows.disk_allowance_s
 
     async def ask(
         self, sets: QuorumSets, request: AcceptorRequest
@@ -204,10 +208,10 @@ class Acceptors:
             raise StaleEpoch
         requests = tuple(request for _, request in batch)
         if node == self._context.me:
-            async with asyncio.timeout(self._timeout_s):
+            async with asyncio.timeout(self.timeout_s):
                 return await self._rows.respond(requests)
         responses = await self._context.epochs.call(
-            node, ACCEPT, AcceptorRequests(requests), timeout_s=self._timeout_s, epoch=epoch
+            node, ACCEPT, AcceptorRequests(requests), timeout_s=self.timeout_s, epoch=epoch
         )
         return responses.items
 

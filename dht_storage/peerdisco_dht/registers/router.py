@@ -139,7 +139,7 @@ class Router:
         try:
             # A direct call saves a fifth of the CPU time of a batched one.
             if node == self._context.me:
-                async with asyncio.timeout(TIMEOUT_SHARE * self._context.config.call_timeout_s):
+                async with asyncio.timeout(TIMEOUT_SHARE * self._acceptors.timeout_s):
                     results = await self._proposer.submit(request.name, request.operations)
                 return SubmitResponse(items=results)
             return await self._batcher.ask(node, request)
@@ -150,7 +150,7 @@ class Router:
 
     async def _send(self, node: NodeId, requests: Sequence[Submit]) -> Sequence[SubmitResponse]:
         responses = await self._context.epochs.call(
-            node, SUBMIT, Submits(tuple(requests)), timeout_s=self._context.config.call_timeout_s
+            node, SUBMIT, Submits(tuple(requests)), timeout_s=self._acceptors.timeout_s
         )
         return responses.items
 

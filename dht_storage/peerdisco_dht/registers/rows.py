@@ -63,6 +63,8 @@ ENTRIES_CACHED_MAX = 256
 """How many encoded listing entries are cached. All new registers have the same entry."""
 KEYS_CACHED_MAX = 4096
 """How many storage keys are cached. Each operation needs its register's key several times."""
+COMMITS, COMMIT_S_MAX, DECAY = 3, 1.5, 0.9
+"""An operation may wait for this many commits. A slow commit is forgotten a little at each next."""
 
 
 class AcceptorRows:
@@ -72,12 +74,18 @@ class AcceptorRows:
         store: The node's database, which syncs every commit.
         layouts: The node's view of the storage nodes, which is saved along with the promises.
         me: The node's ID.
+
+    Attributes:
+        disk_allowance_s: The time to add to the timeout of a write, because this node's disk has
+            been slow. If all disks are slow, a sender that gave up early would only start a second
+            proposer, and the two would outbid each other.
     """
 
     def __init__(self, store: Store, layouts: LayoutCache, me: NodeId = "") -> None:
         self._store = store
         self._layouts = layouts
         self._me = me
+        self.disk_allowance_s = 0.0
         self._writes = _PendingWrites(store)
         self._cached: dict[bytes, AcceptorRow] = {}
         self._listeners: list[Callable[[str], None]] = []
@@ -167,7 +175,10 @@ class AcceptorRows:
         for key, row in changed.items():
             self._cache(key, row)
         if writes:
+            began = asyncio.get_running_loop().time()
             await self._commit_with_epoch(writes)
+            took_s = min(asyncio.get_running_loop().time() - began, COMMIT_S_MAX)
+            self.disk_allowance_s = max(COMMITS * took_s, DECAY * self.disk_allowance_s)
         else:
             await self._commit(writes)
         return tuple(responses)

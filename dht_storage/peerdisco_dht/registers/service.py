@@ -33,7 +33,7 @@ def serve_registers(context: StorageContext, rows: AcceptorRows, proposer: Propo
         return AcceptorResponses(await rows.respond(requests.items))
 
     async def submit(_peer: NodeId, request: Submits) -> SubmitResponses:
-        timeout_s = TIMEOUT_SHARE * context.config.call_timeout_s
+        timeout_s = TIMEOUT_SHARE * (context.config.call_timeout_s + rows.disk_allowance_s)
         return SubmitResponses(await proposer.respond(request.items, timeout_s))
 
     async def names(_peer: NodeId, request: NamesRequest) -> NamesPage:

@@ -29,6 +29,10 @@ logger = logging.getLogger(__name__)
 PENDING_MAX = 4096
 """Maximum number of pending calls to one peer."""
 
+BULKY_BYTES = 4 << 10
+SLOW_S = 0.25
+"""A call with a bulky body that takes this long has probably held up the calls that followed it."""
+
 _REQUEST = struct.Struct(">QH")
 _RESPONSE = struct.Struct(">QB")
 
@@ -104,6 +108,8 @@ class Calls(Connections[_CallConnection]):
     def __init__(self, connect: Connect) -> None:
         super().__init__(connect, _CallConnection)
         self._number = 0
+        self._limits: dict[int, tuple[asyncio.Timeout, float]] = {}
+        """The time limit of each pending call, and its length in seconds."""
 
     async def call(self, peer: str, method: str, body: bytes, timeout: float) -> bytes:
         """Call a peer and return its response. Raises the same errors as `Peers.call`."""
@@ -114,12 +120,13 @@ class Calls(Connections[_CallConnection]):
         began = loop.time()
         self._number = number = self._number + 1
         try:
-            async with asyncio.timeout(timeout):
+            async with asyncio.timeout(timeout) as limit:
+                self._limits[number] = limit, timeout
                 socket = await stream.wait_until_open()
                 response: asyncio.Future[bytes] = loop.create_future()
                 stream.pending[number] = response
                 await socket.send_bytes(encode_request(number, method, body))
-                return await response
+                await response
         except TimeoutError:
             # Nothing at all has arrived since this call began, so the connection may be dead. After
             # a partition, reconnecting is faster than waiting for TCP to recover.
@@ -130,6 +137,13 @@ class Calls(Connections[_CallConnection]):
             raise
         finally:
             stream.pending.pop(number, None)
+            self._limits.pop(number, None)
+        if len(body) >= BULKY_BYTES and loop.time() > began + SLOW_S:
+            # All connections share this node's link, and waiting for that link is no peer's fault.
+            for later, (limit, seconds) in self._limits.items():
+                if later > number and not limit.expired():
+                    limit.reschedule(loop.time() + seconds)
+        return response.result()
 
 
 class OwnCalls:

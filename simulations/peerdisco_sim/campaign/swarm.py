@@ -84,11 +84,14 @@ STATEMENTS_SHARE = 0.15
 """The same for `statements`, which is drawn after `sharing`."""
 OVERLAP_SHARE = 0.25
 """The same for `overlap`, which is drawn last."""
+SLOW_LINKS_SHARE = 0.02
+"""The fraction of seeds that run `uploads` on slow links, without any other fault."""
 SUBSTITUTES = (
     *("foreign", "libraries", "total_order", "written", "resources", "reuse", "dirty", "scans"),
     *("appends", "limited", "tombstones", "versions", "schedules"),
     *ITEM_JOBS,
     *("holds", "notifications", "repeats", "sharing", "statements", "duties", "overlap"),
+    "uploads",
 )
 """Workloads that the generator never picks directly, and only substitutes for other workloads."""
 EPHEMERAL_SHARE = 0.15
@@ -256,6 +259,8 @@ def generate(
     may_last = nodes is None and duration_s >= DURATION_S and "duties" in workloads
     if may_last and stream(seed, "swarm", "lasting").random() < LASTING_FAULT_SHARE:
         return with_lasting_fault(seed)
+    if may_last and stream(seed, "swarm", "slow links").random() < SLOW_LINKS_SHARE:
+        return with_slow_links(seed, megabits=stream(seed, "swarm", "rate").choice((2, 5, 10)))
     schedule = _draw_base_schedule(seed, workloads, duration_s, nodes)
     is_restored = nodes is None and stream(seed, "swarm", "restored").random() < RESTORE_SHARE
     # Some workloads stop nodes by themselves, or expect that no version of a tag is lost.
@@ -359,6 +364,20 @@ def with_lasting_fault(
         knobs={**RARE_SCANS},
         workloads=(WorkloadSpec("duties"),),
         faults=(slow, brief, lasting),
+    )
+
+
+def with_slow_links(seed: int, *, megabits: float, nodes: int = 3, **params: Value) -> Schedule:
+    """Return a schedule in which each machine sends at this rate, while `uploads` runs."""
+    lossless = dict.fromkeys(("loss", "duplicate", "reorder"), 0.0)
+    for_s = 20.0 + 200.0 / megabits
+    slow = {**lossless, "latency_s_max": 0.005, "bytes_per_s": megabits * 125_000, "for_s": for_s}
+    return Schedule(
+        seed=seed,
+        nodes=nodes,
+        duration_s=SETTLED_S + for_s,
+        workloads=(WorkloadSpec("uploads", params),),
+        faults=(Fault(SETTLED_S, "degrade", "", slow),),
     )
 
 

@@ -2,6 +2,7 @@
 
 tags         lists that grow and tags with all operations (`checkers/tags.py` judges)
 blobs        put and read by concurrent clients, named by a tag
+uploads      batches of small blobs, which must succeed on slow links
 turnover     unreferenced blobs, for the garbage collection
 versions     tags that are replaced, deleted and reverted, while garbage is collected
 tombstones   tags and jobs that are deleted for good, while nodes forget their registers
@@ -71,6 +72,7 @@ from peerdisco_sim.workloads.tags import TagsWork
 from peerdisco_sim.workloads.tombstones import TombstonesWork
 from peerdisco_sim.workloads.total_order import total_order
 from peerdisco_sim.workloads.turnover import TurnoverWork
+from peerdisco_sim.workloads.uploads import UploadsWork
 from peerdisco_sim.workloads.versions import VersionsWork
 from peerdisco_sim.workloads.written import WrittenWork
 
@@ -79,6 +81,7 @@ type Factory = Callable[[Mapping[str, Value]], Workload]
 WORKLOADS: Mapping[str, Factory] = {
     "tags": TagsWork,
     "blobs": BlobsWork,
+    "uploads": UploadsWork,
     "turnover": TurnoverWork,
     "versions": VersionsWork,
     "tombstones": TombstonesWork,

@@ -561,3 +561,10 @@ def test_a_failed_reduce_names_its_input_in_words(cluster, runner):
     (note,) = raised.value.__notes__
     assert "the output of task 0 of the stage before" in note
     assert "://" not in note
+
+
+def test_a_large_required_file_is_refused_before_it_is_read(tmp_path):
+    with (tmp_path / "model.bin").open("wb") as file:
+        file.truncate(1 << 40)
+    with pytest.raises(BadJob, match="required_files take up more than 256 MiB"):
+        Job(peer="127.0.0.1:1").run(input=["raw://a"], map=print, required_files=[file.name])

@@ -5,8 +5,10 @@ ordinary blobs, and pass the same checks as in `blobs.py`.
 """
 
 import asyncio
-from collections.abc import Callable
+from bisect import bisect_right
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from itertools import accumulate
 
 from aiohttp import web
 
@@ -42,6 +44,9 @@ USABLE_BYTES_PER_PUT = 16 << 20
 The check of the free space cannot see the writes in progress. Several batches could otherwise
 overrun a nearly full disk together, which would stop the node.
 """
+GROUP_S = 0.25
+"""The time that the concurrent writes of a batch should take, far less than a call may take."""
+GROWTH_MAX = 4
 READ_TIMEOUT_S = 5.0
 """A download omits the blobs that it has not read by then, for example from a silent node."""
 
@@ -76,7 +81,8 @@ class BatchesApi:
             stored[data] = await put(yield_once(data), size=len(data))
 
         puts_that_fit = max(1, self._usable_bytes() // USABLE_BYTES_PER_PUT)
-        await each(list(dict.fromkeys(contents)), store, min(PUTS_AT_ONCE, puts_that_fit))
+        for group in _pace(list(dict.fromkeys(contents))):
+            await each(group, store, min(PUTS_AT_ONCE, puts_that_fit))
         return json_response(BlobList(blobs=tuple(stored[data] for data in contents)), status=201)
 
     @Operation(
@@ -106,3 +112,20 @@ class BatchesApi:
             async with asyncio.timeout(READ_TIMEOUT_S):
                 await each(ids, read)
         return json_response(FoundBlobs(contents=found))
+
+
+def _pace(contents: list[bytes]) -> Iterator[list[bytes]]:
+    """Yield groups of blobs that the caller can store in `GROUP_S`, judged by the previous group.
+
+    The first group has the size of one small blob. A slow link thus never has a longer queue than
+    single uploads would cause, and other calls do not time out behind it.
+    """
+    now = asyncio.get_running_loop().time
+    allowed_bytes: float = SMALL_BLOB_BYTES_MAX
+    while contents:
+        count = max(1, bisect_right(list(accumulate(map(len, contents))), allowed_bytes))
+        began = now()
+        yield contents[:count]
+        contents = contents[count:]
+        growth = GROUP_S / max(now() - began, GROUP_S / GROWTH_MAX)
+        allowed_bytes = max(SMALL_BLOB_BYTES_MAX, allowed_bytes * growth)

@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from peerdisco.node.status.facts import FACTS_KEY, LOAD_KEY, NodeFacts, NodeLoad
+from peerdisco.node.status.facts import FACTS_KEY, LOAD_KEY, NodeFacts, NodeLoad, name_of
 from peerdisco.node.status.load import load_now
 from peerdisco.node.status.safety import (
     SETTLE_S,
@@ -146,3 +146,10 @@ def test_a_zone_is_lost_while_all_of_its_nodes_are_dead(state, placed, given_up,
     layout = Layout(epoch=1, nodes=nodes, lost=tuple(given_up))
     assert find_lost_zones(layout, members, str) == ({"zone-b": ("b",)} if is_lost else {})
     assert are_all_living(layout, members) == (state is MemberState.SUSPECT or bool(given_up))
+
+
+def test_copies_are_not_promised_while_no_disk_has_room_for_them():
+    low = NodeLoad(since=SINCE, space="low", copies=1)
+    members = cluster(**{name_of(member): low for member in cluster()})
+    (lack,) = list_weaknesses(LAYOUT, members, LONG_AGO)
+    assert "may have to wait for free disk space" in lack.what

@@ -198,3 +198,17 @@ def test_a_blocked_coordinator_loses_its_job_among_nine_nodes(seed):
         seed, nodes=9, kind="tcp_blocked", target="coordinator", what="all"
     )
     assert not execute(blocked).failures
+
+
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_jobs_finish_while_every_sync_takes_up_to_a_second(seed):
+    slow = Fault(10.0, "disk_slow", "all", {"for_s": 90.0, "factor": 200.0})
+    work = (WorkloadSpec("wordcount", {"pause_s": 2.0}),)
+    outcome = execute(
+        Schedule(
+            seed=seed, nodes=3, duration_s=100.0, faults=(slow,), workloads=work, checkers=("jobs",)
+        )
+    )
+    assert not outcome.failures
+    ends = [event.at for event in outcome.events if event.detail.endswith(": ready")]
+    assert sum(35 < at < 100 for at in ends) >= 2
