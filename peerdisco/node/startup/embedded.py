@@ -33,6 +33,8 @@ RESTART_PAUSE_S = 1.0
 DRAIN_S = 5.0
 """How long the move to the directory of tags waits for running tasks, which would start again."""
 DRAIN_POLL_S = 0.02
+COMMIT_S = 0.5
+"""How long the move waits after the last task, so that its result is committed."""
 NO_SCHEDULES = (
     "a schedule needs a node that keeps running, but this node stops with its program. Run "
     "`peerdisco` to start a node, or set PEERDISCO to a cluster"
@@ -120,10 +122,12 @@ class Embedded:
             await leftovers.remove_jobs(node)
             await leftovers.collect_garbage_if_due(node)
             return True
+        node.pauses.close("the node is about to stop")
         with suppress(TimeoutError):
             async with asyncio.timeout(DRAIN_S):
-                while node.runner.running() and not self._program.is_exiting:  # noqa: ASYNC110
+                while node.runner.running() and not self._program.is_exiting:
                     await asyncio.sleep(DRAIN_POLL_S)
+                    await asyncio.sleep(0 if node.runner.running() else COMMIT_S)
         return False
 
     async def _move(self) -> None:

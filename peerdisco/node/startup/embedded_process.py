@@ -9,6 +9,7 @@ ID, and PEER is the value of `peer` that has selected the node. Next: `embedded.
 import asyncio
 import gc
 import os
+import signal
 import socket
 import sys
 import threading
@@ -20,6 +21,7 @@ from peerdisco.host.program_link import ProgramLink
 
 def main(descriptor: str, process: str, peer: str) -> None:
     """Run the node until its program ends, and exit."""
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # The program may have ignored it.
     parent = ForkedParent()
     control = socket.socket(fileno=int(descriptor))
     control.set_inheritable(False)

@@ -84,7 +84,7 @@ STATEMENTS_SHARE = 0.15
 """The same for `statements`, which is drawn after `sharing`."""
 OVERLAP_SHARE = 0.25
 """The same for `overlap`, which is drawn last."""
-SLOW_LINKS_SHARE = 0.02
+SLOW_LINKS_SHARE = 0.01
 """The fraction of seeds that run `uploads` on slow links, without any other fault."""
 SUBSTITUTES = (
     *("foreign", "libraries", "total_order", "written", "resources", "reuse", "dirty", "scans"),
@@ -259,7 +259,7 @@ def generate(
     may_last = nodes is None and duration_s >= DURATION_S and "duties" in workloads
     if may_last and stream(seed, "swarm", "lasting").random() < LASTING_FAULT_SHARE:
         return with_lasting_fault(seed)
-    if may_last and stream(seed, "swarm", "slow links").random() < SLOW_LINKS_SHARE:
+    if may_last and stream(seed, "swarm", "uploads").random() < SLOW_LINKS_SHARE:
         return with_slow_links(seed, megabits=stream(seed, "swarm", "rate").choice((2, 5, 10)))
     schedule = _draw_base_schedule(seed, workloads, duration_s, nodes)
     is_restored = nodes is None and stream(seed, "swarm", "restored").random() < RESTORE_SHARE
@@ -371,13 +371,13 @@ def with_slow_links(seed: int, *, megabits: float, nodes: int = 3, **params: Val
     """Return a schedule in which each machine sends at this rate, while `uploads` runs."""
     lossless = dict.fromkeys(("loss", "duplicate", "reorder"), 0.0)
     for_s = 20.0 + 200.0 / megabits
-    slow = {**lossless, "latency_s_max": 0.005, "bytes_per_s": megabits * 125_000, "for_s": for_s}
+    slow = {**lossless, "latency_s_max": 0.005, "bytes_per_s": megabits * 125_000}
     return Schedule(
         seed=seed,
         nodes=nodes,
         duration_s=SETTLED_S + for_s,
         workloads=(WorkloadSpec("uploads", params),),
-        faults=(Fault(SETTLED_S, "degrade", "", slow),),
+        faults=(Fault(SETTLED_S, "degrade", "", {**slow, "for_s": for_s}),),
     )
 
 

@@ -218,6 +218,20 @@ def test_a_job_can_be_the_first_to_use_a_tag(laptop, first_use):
     assert laptop.run(names)[0] == "2\n"
 
 
+def test_a_first_tag_in_the_loop_of_a_map_repeats_no_call(laptop):
+    program = """
+def call(number):
+    with open(os.environ["HOME"] + "/calls", "a") as file:
+        file.write("x")
+    time.sleep(0.3)
+    return number
+for number in peerdisco.map(call, range(20)):
+    DDFS().tag("numbers", [f"raw://{number}"])
+print(len(DDFS().urls("numbers")), len(open("calls").read()))
+"""
+    assert laptop.run(program)[0] == "20 20\n"
+
+
 def test_requests_about_all_data_see_the_stored_tags(laptop):
     laptop.run(APPEND)
     assert laptop.run("print(peerdisco.connect().usage().tags)")[0] == "1\n"
