@@ -8,7 +8,7 @@ from peerdisco import DDFS, Refused, connect, from_items, read
 from tests.peerdisco.end_to_end.conftest import wait_until
 from tests.webui.stored_data import drop
 
-pytestmark = [pytest.mark.ci, pytest.mark.slow, pytest.mark.needs_extra("chromium")]
+pytestmark = [pytest.mark.slow, pytest.mark.needs_extra("chromium")]
 
 
 @pytest.fixture
@@ -21,6 +21,7 @@ def write(table, price):
     return from_items([{"id": price}]).write(f"tag://{table}", format="parquet").name
 
 
+@pytest.mark.ci
 def test_run_again_asks_before_it_replaces_newer_rows(site, browser):
     monday, _ = write("prices", 1), write("prices", 2)
     browser.visit(f"{site}/jobs/{monday}")
@@ -37,6 +38,7 @@ def test_run_again_asks_before_it_replaces_newer_rows(site, browser):
     )
 
 
+@pytest.mark.ci
 def test_a_scheduled_run_is_not_run_again_and_leads_to_its_schedule(site, browser, tmp_path):
     path = "/srv/" + "/".join(f"folder-{number}" for number in range(40))
     (program := tmp_path / "load.py").write_text(
@@ -62,6 +64,7 @@ def test_a_scheduled_run_is_not_run_again_and_leads_to_its_schedule(site, browse
     browser.wait_for(path)
 
 
+@pytest.mark.ci
 def test_an_upload_to_a_table_is_an_append(site, browser, tmp_path):
     write("stock", 1)
     for name, value in ("wrong", "two"), ("right", 2):
@@ -76,6 +79,7 @@ def test_an_upload_to_a_table_is_an_append(site, browser, tmp_path):
     assert browser.violations() == []
 
 
+@pytest.mark.ci
 def test_an_upload_asks_before_it_takes_the_name_of_a_deleted_tag(site, browser, tmp_path):
     ddfs = DDFS()
     ddfs.tag("gone", ["raw://old"])
@@ -94,3 +98,23 @@ def test_an_upload_asks_before_it_takes_the_name_of_a_deleted_tag(site, browser,
     browser.click("All versions")
     browser.wait_for("Revert to this")
     assert [stored.read() for stored in ddfs.pull("gone")] == [file.read_bytes()]
+
+
+def test_a_scheduled_run_shows_the_file_that_it_has_skipped(site, browser, tmp_path):
+    (inbox := tmp_path / "inbox").mkdir()
+    parquet.write_table(pa.table({"id": [1]}), inbox / "a.parquet")
+    (inbox / "b.parquet").write_bytes((inbox / "a.parquet").read_bytes()[:-9])
+    (program := tmp_path / "load.py").write_text(
+        f"import peerdisco\nrows = peerdisco.read('file://{inbox}', not_in='tag://inbox')\n"
+        "rows.write('tag://inbox', mode='append', max_failed_inputs=0.5)\n"
+    )
+    schedules = connect().schedules
+    schedules.add("inbox", program, cron="0 0 1 1 *")
+    schedules.trigger("inbox")
+    wait_until(lambda: schedules.show("inbox").skipped, "the run has ended")
+    for tab in ("", "/errors"):
+        browser.visit(f"{site}/jobs/{schedules.show('inbox').runs[0].name}{tab}")
+        browser.until(
+            r"/This run has skipped 1 file \(.*b\.parquet\)/.test(document.body.innerText)"
+        )
+        assert "No task has failed" not in browser.text

@@ -1,6 +1,7 @@
 """The JSON messages of the REST API about runs; see `messages.py` for the rules."""
 
 from peerdisco_common.rest.messages import View
+from peerdisco_common.rest.schedules import SkippedView
 
 
 class PurgedJob(View, frozen=True, kw_only=True):
@@ -27,6 +28,8 @@ class RunView(View, frozen=True, kw_only=True):
         files: The number of files that the program has left, and that are kept with the run.
         listed_files: The names and sizes of up to 100 of these files, the smallest first. It is
             empty for a read-only token.
+        skipped: The bad files and records that a scheduled run has left out, if any. All its files
+            count as new.
     """
 
     attempts: int = 0
@@ -35,6 +38,7 @@ class RunView(View, frozen=True, kw_only=True):
     purged_jobs: tuple[PurgedJob, ...] = ()
     files: int = 0
     listed_files: tuple[tuple[str, int], ...] = ()
+    skipped: SkippedView | None = None
 
 
 class OutputChunkView(View, frozen=True, kw_only=True):

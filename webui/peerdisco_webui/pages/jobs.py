@@ -158,7 +158,11 @@ class JobPages:
             with contextlib.suppress(ApiError, OSError):  # the errors are worth showing anyway
                 async with asyncio.timeout(DETAILS_TIMEOUT_S / 2):
                     bad_records = await self._views.bad_records.first(job.name, BAD_RECORDS_SHOWN)
-        return {"errors": await self._views.job_details.errors(job), "bad_records": bad_records}
+        return {
+            "errors": await self._views.job_details.errors(job),
+            "bad_records": bad_records,
+            "run": await load_run(self._views, job.name) if job.schedule else None,
+        }
 
     async def _load_events(self, request: web.Request, job: JobView) -> Values:
         event_filter = EventFilter.of(request.query)

@@ -25,6 +25,7 @@ from peerdisco_common.codec import BadMessage, decode
 from peerdisco_common.rest import errors
 from peerdisco_common.rest.jobs import JobView
 from peerdisco_common.rest.runs import OutputChunkView, OutputPage, PurgedJob, RunView
+from peerdisco_common.rest.schedules import SkippedView
 from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_dht import Storage
 from peerdisco_webui.http.parameters import Count, Query, long_poll
@@ -37,6 +38,7 @@ PAGE_BYTES = 2 << 20
 PAGE_RECORDS_MAX = 500
 RECORD_BYTES_MAX = 80 << 20
 POLL_S = 0.2
+SKIPPED_NAMES_MAX = 20
 
 
 class RunsApi:
@@ -146,6 +148,7 @@ class RunsApi:
         """Describe a program that runs as a job: its child jobs, attempt count and exit status."""
         journal = await self._read_log(run_logs.journal_tag(name))
         output = await self._read_log(run_logs.output_tag(name))
+        skips = run_logs.sum_skips(journal)
         return RunView(
             attempts=len(run_logs.find_markers(output, run_logs.ATTEMPT)),
             exit_status=_find_number(output, run_logs.EXIT),
@@ -153,6 +156,15 @@ class RunsApi:
             purged_jobs=tuple(_find_purged_jobs(journal)),
             files=_find_number(output, run_logs.FILES) or 0,
             listed_files=tuple((name, size) for name, (_, size) in _find_files(output).items()),
+            skipped=SkippedView(
+                run=name,
+                files=skips.files,
+                records=skips.records,
+                new_files=skips.files,
+                names=skips.names[:SKIPPED_NAMES_MAX],
+            )
+            if skips.files or skips.records
+            else None,
         )
 
     async def output_tail(self, name: str, size: int) -> str:
