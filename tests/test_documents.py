@@ -76,6 +76,7 @@ def test_the_references_are_up_to_date():
     generated[generate.PLANS] = pages[generate.PLANS]  # Only its table is generated.
     without_extra = {name: generated[name] for name in (generate.DATASETS, generate.PLANS)}
     assert without_extra | generate.pages() == generated
+    assert generate.OPTION_TYPES_FILE.read_text() == generate.option_types()
 
 
 def test_the_chart_shows_the_current_figures():

@@ -5,6 +5,7 @@ terminal or on the version of Python. Environment variables have no docstrings; 
 in `variables.toml`. `tests/test_documents.py` fails when a page is out of date.
 """
 
+import annotationlib
 import inspect
 import json
 import re
@@ -27,7 +28,7 @@ from peerdisco.node.api.openapi.document import build_document
 from peerdisco.node.api.openapi.schemas import Json
 from peerdisco.node.startup.settings import describe_settings
 from peerdisco.program.hints import signature
-from peerdisco.spec.job_options import OPTIONS, Option, Source
+from peerdisco.spec.job_options import OPTIONS, Option, Scope, Source, accepted_by
 from peerdisco.spec.running_task import TaskFacts
 
 FOLDER = Path(__file__).parent
@@ -99,6 +100,58 @@ REST_GUIDES = {
 
 type Blocks = Iterator[str]
 """Headings, paragraphs, tables and code of a page."""
+
+OPTION_TYPES_FILE = FOLDER.parents[1] / "peerdisco/client/option_types.py"
+OPTION_TYPES = '''"""The options of each interface, for type checkers and editors.
+
+Do not edit: `docs/reference/generate.py` derives this file from `Job.run` and `job_options.py`.
+"""
+
+from collections.abc import Collection, Iterable, Mapping
+from pathlib import Path
+from typing import Literal, TypedDict
+
+from peerdisco.client.job import Job
+from peerdisco.client.jobs.progress import Show
+from peerdisco.client.resolve import Peer
+
+
+class ProgramOptions(TypedDict, total=False):
+    """The options of a whole program on the cluster."""
+
+{program}
+
+
+class MapOptions(ProgramOptions, total=False):
+    """The options that `peerdisco.map` shares with `Job.run`."""
+
+{items}
+
+
+class ExecutorOptions(MapOptions, total=False):
+    """The options of an `Executor`."""
+
+    scratch_files: bool | None
+
+
+class _Submission(TypedDict, total=False):
+    name: str | None
+    peer: Peer
+    show: Show
+
+
+class ActionOptions(ExecutorOptions, _Submission, total=False):
+    """The options of a dataset's actions."""
+
+    single_task: bool | None
+{dataset}
+
+
+class DatabaseOptions(_Submission, total=False):
+    """The options of `read_sql`."""
+
+{database}
+'''
 
 
 def pages() -> dict[str, str]:
@@ -605,6 +658,26 @@ def _table(heads: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "\n".join([lines[0], "|---" * len(heads) + "|", *lines[1:]]) if cells else ""
 
 
+def option_types() -> str:
+    """Return the module from which type checkers learn the options of each interface."""
+    types = annotationlib.get_annotations(peerdisco.Job.run, format=annotationlib.Format.STRING)
+
+    def declare(scope: Scope, inherited: Scope = Scope.NONE) -> str:
+        names = set(accepted_by(scope)) - set(accepted_by(inherited) if inherited else ())
+        fields = (
+            (name, types[name].removesuffix(" | None")) for name in sorted(names & types.keys())
+        )
+        return "\n".join(f"    {name}: {kind} | None" for name, kind in fields).replace("'", '"')
+
+    return OPTION_TYPES.format(
+        program=declare(Scope.PROGRAM),
+        items=declare(Scope.ITEMS, Scope.PROGRAM),
+        dataset=declare(Scope.DATASET, Scope.ITEMS),
+        database=declare(Scope.DATABASE),
+    )
+
+
 if __name__ == "__main__":
     for file_name, page in pages().items():
         (FOLDER / file_name).write_text(page, encoding="utf-8")
+    OPTION_TYPES_FILE.write_text(option_types(), encoding="utf-8")

@@ -19,6 +19,7 @@ from peerdisco.client.names import DefaultName
 from peerdisco.dataflow.writing.cells import as_text
 from peerdisco.dataflow.writing.formulas import Formulas
 from peerdisco.dataflow.writing.texts import TextWriter
+from peerdisco.spec.job_options import Scope, accepted_by
 from peerdisco.spec.writing.written_output import shown
 
 if TYPE_CHECKING:
@@ -27,11 +28,6 @@ if TYPE_CHECKING:
 
 DRAWN_ROWS_MAX = 1000
 """The number of rows in a table on a terminal. Pipes and the other formats receive all rows."""
-
-_JOB_OPTIONS = (
-    *("partitions", "memory", "labels", "max_cores", "priority", "timeout"),
-    *("cache", "cache_for", "resume", "secrets", "max_bad_records", "max_failed_inputs"),
-)
 
 
 def _parse_assignments(
@@ -124,7 +120,7 @@ class _SqlCommand(click.Command):
 )
 @click.option("--explain", is_flag=True, help="Print the query's plan instead of running it.")
 @click.option("-n", "--name", help="Prefix of the job's name.  [default: sql-SOURCE]")
-@job_flags(_JOB_OPTIONS)
+@job_flags(accepted_by(Scope.SQL_COMMAND))
 @peer_command
 def sql_command(
     text: str | None,

@@ -53,6 +53,7 @@ from peerdisco.client.simulating import check_write, refuse_if_simulating
 from peerdisco.client.steps.appends import note_addition
 from peerdisco.client.steps.current import Parts, Steps, current_run
 from peerdisco.client.submitting.stages import Pipeline
+from peerdisco.client.tracebacks import with_short_traceback
 from peerdisco.spec.job_options import DISCO_PACK
 from peerdisco.spec.table_changes import APPEND
 from peerdisco.spec.writing import written_output
@@ -238,6 +239,7 @@ class Job(Future):
     def _submit_job(self, arguments: dict[str, Any]) -> Self:
         return self._submit_as(unique_job_name(self.name.partition("@")[0]), arguments)
 
+    @with_short_traceback
     def _submit_as(self, name: str, arguments: dict[str, Any]) -> Self:
         self._inline_job = None
         self._output = written_output.shown(str(arguments.get("output") or ""))
@@ -462,6 +464,7 @@ class Job(Future):
             raise NotFound(NOT_FOUND, f"job {self.name} has no profile: run it with profile=True")
         return merge_profiles(map(self.oob_get, keys))
 
+    @with_short_traceback
     def debug(self, task: str = "", *, trusted: bool = False) -> Records:
         """Run one task again in this process with its original input, and return its records.
 

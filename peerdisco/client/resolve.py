@@ -52,7 +52,7 @@ type Peer = str | Cluster | None
 """A cluster, its address or client string, or None for the default."""
 
 _starting = ModuleLock()
-_started: dict[bool, Cluster] = {}
+started_nodes: dict[bool, Cluster] = {}
 """The embedded nodes that have been started, keyed by whether their tags are temporary."""
 
 
@@ -101,7 +101,7 @@ def would_start_node(peer: Peer) -> bool:
 
     Raises NoCluster, as `connect` does.
     """
-    if peer or _read_peer_setting() or False in _started or _default.cache_info().currsize:
+    if peer or _read_peer_setting() or False in started_nodes or _default.cache_info().currsize:
         return False
     return _find_local_node() is None
 
@@ -294,17 +294,22 @@ def _find_local_node() -> Cluster | None:
 
 def _get_embedded(peer: str) -> Cluster:
     is_temporary = peer == EMBEDDED
-    if is_temporary not in _started:
-        from peerdisco.client.embedded import EmbeddedSession
+    if is_temporary not in started_nodes:
+        started_nodes[is_temporary] = start_embedded(peer)
+    return started_nodes[is_temporary]
 
-        why = "PEERDISCO is not set and this machine runs no node; " if peer == NO_CLUSTER else ""
-        cluster = Cluster(EmbeddedSession(peer, why))
-        cluster.ends_with_us = True
-        _started[is_temporary] = cluster
-    return _started[is_temporary]
+
+def start_embedded(peer: str) -> Cluster:
+    """Start a new embedded node of the kind that a value of `peer` selects."""
+    from peerdisco.client.embedded import EmbeddedSession
+
+    why = "PEERDISCO is not set and this machine runs no node; " if peer == NO_CLUSTER else ""
+    cluster = Cluster(EmbeddedSession(peer, why))
+    cluster.ends_with_us = True
+    return cluster
 
 
 @lru_cache(maxsize=CLUSTERS_MAX)
 def _cluster(target: Target) -> Cluster:
-    own = (cluster for cluster in _started.values() if cluster.session.target == target)
+    own = (cluster for cluster in started_nodes.values() if cluster.session.target == target)
     return next(own, None) or Cluster(Session(target))

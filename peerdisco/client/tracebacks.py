@@ -1,11 +1,13 @@
 """Shortens the tracebacks of users' mistakes, so that they end at the user's own line."""
 
 import sys
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager
 from functools import wraps
 from inspect import isfunction
 from opcode import opname
 from traceback import walk_tb
+from types import FrameType
 
 from peerdisco.errors import PeerdiscoError
 
@@ -13,6 +15,9 @@ _OPERATORS = ("__getattr__", "__getitem__", "__len__", "__iter__", "__bool__")
 _MISTAKES = (TypeError, ValueError, AttributeError)
 _SHORTENED = "_peerdisco_shortened"
 """Marks an expected error, whose shortened traceback no longer shows the `raise` statement."""
+_FROM_TASK = "_peerdisco_from_task"
+"""Marks an error of a task that has run in this process."""
+_ENGINES = ("duckdb", "pyarrow")
 
 
 def with_short_traceback[**P, T](function: Callable[P, T]) -> Callable[P, T]:
@@ -32,6 +37,8 @@ def with_short_traceback[**P, T](function: Callable[P, T]) -> Callable[P, T]:
                 error.__traceback__ = None
                 if type(error) in _MISTAKES:
                     vars(error)[_SHORTENED] = True
+            elif _FROM_TASK in vars(error):
+                _keep_frames_of_task(error)
             raise
 
     return call
@@ -43,6 +50,25 @@ def with_short_tracebacks[T](cls: type[T]) -> type[T]:
         if isfunction(member) and (name in _OPERATORS or not name.startswith("_")):
             setattr(cls, name, with_short_traceback(member))
     return cls
+
+
+@contextmanager
+def running_task() -> Iterator[None]:
+    """Let `with_short_traceback` omit the frames that lead to the user's function in a block."""
+    try:
+        yield
+    except Exception as error:
+        vars(error)[_FROM_TASK] = True
+        raise
+
+
+def _keep_frames_of_task(error: BaseException) -> None:
+    """Start a traceback at the user's function, or drop it if the error is about the data."""
+    entry = error.__traceback__
+    while entry is not None and not _is_foreign(entry.tb_frame, _ENGINES):
+        entry = entry.tb_next
+    if entry is not None or type(error).__module__.startswith("peerdisco"):
+        error.__traceback__ = entry
 
 
 def is_expected(error: BaseException) -> bool:
@@ -70,6 +96,10 @@ def has_foreign_frame(error: BaseException, libraries: Collection[str] = ()) -> 
 
     All code is foreign except for peerdisco, the standard library and `libraries`.
     """
-    modules = (frame.f_globals.get("__name__", "") for frame, _ in walk_tb(error.__traceback__))
-    packages = {module.partition(".")[0] for module in modules} - sys.stdlib_module_names
-    return not all(package.startswith("peerdisco") for package in packages.difference(libraries))
+    return any(_is_foreign(frame, libraries) for frame, _ in walk_tb(error.__traceback__))
+
+
+def _is_foreign(frame: FrameType, libraries: Collection[str]) -> bool:
+    package = frame.f_globals.get("__name__", "").partition(".")[0]
+    is_known = package in sys.stdlib_module_names or package in libraries
+    return not (is_known or package.startswith("peerdisco"))

@@ -2,11 +2,12 @@
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, Unpack
 
 import pyarrow as pa
 
 from peerdisco.client.job import Job
+from peerdisco.client.option_types import ActionOptions
 from peerdisco.client.resolve import LazyCluster, Peer
 from peerdisco.client.tracebacks import with_short_tracebacks
 from peerdisco.dataset.arguments import (
@@ -68,7 +69,7 @@ class DatasetActions:
         evolve_schema: bool = False,
         allow_shrink: bool = False,
         row_group_rows: int | None = None,
-        **options: Any,
+        **options: Unpack[ActionOptions],
     ) -> Job:
         """Run the query and write its rows to a tag, a folder or a local file.
 
@@ -131,7 +132,7 @@ class DatasetActions:
         *,
         mode: Literal["append", "replace", "upsert"] = "append",
         key: str | Sequence[str] | None = None,
-        **options: Any,
+        **options: Unpack[ActionOptions],
     ) -> Job:
         """Run the query and write its rows to a PostgreSQL table, in one transaction.
 
@@ -160,7 +161,7 @@ class DatasetActions:
         is_load(self._table, str(target), mode)  # This refuses a write that would double files.
         return write_to_database(self._table, self._peer, target, options)
 
-    def collect(self, **options: Any) -> Rows:
+    def collect(self, **options: Unpack[ActionOptions]) -> Rows:
         """Run the query and return all its rows.
 
         Args:
@@ -179,7 +180,7 @@ class DatasetActions:
         warn_if_random_step_repeats(self._table)
         return Run(self._peer, options).result(self._table).rows()
 
-    def take(self, count: int, **options: Any) -> list[Any]:
+    def take(self, count: int, **options: Unpack[ActionOptions]) -> list[Any]:
         """Return the first `count` rows as a list, reading as few files as possible.
 
         After `sort`, this runs a top-k query instead of a full sort.
@@ -195,7 +196,7 @@ class DatasetActions:
             return []
         return list(self._head(self._node, count, Run(self._peer, options)))
 
-    def head(self, count: int = 5, **options: Any) -> Rows:
+    def head(self, count: int = 5, **options: Unpack[ActionOptions]) -> Rows:
         """Like `take`, but return the rows as `collect` does, which a notebook shows as a table.
 
         This is an action, and a preview: like `show`, it includes undecided columns as they are. To
@@ -219,7 +220,7 @@ class DatasetActions:
             root = add_schema_step(root, self._table.schema)
         return compute_head(run, root, count)
 
-    def show(self, count: int = 10, **options: Any) -> None:
+    def show(self, count: int = 10, **options: Unpack[ActionOptions]) -> None:
         """Print the first `count` rows as a table, reading as few files as possible.
 
         Args:
@@ -241,15 +242,15 @@ class DatasetActions:
         rows = self._head(allow_looking(self._node), count + is_free, run)
         print(rows._preview(count, may_continue=not is_free))
 
-    def to_pandas(self, **options: Any) -> "pd.DataFrame":  # noqa: UP037
+    def to_pandas(self, **options: Unpack[ActionOptions]) -> "pd.DataFrame":  # noqa: UP037
         """Run the query and return a pandas DataFrame, like `collect(**options).to_pandas()`."""
         return self.collect(**options).to_pandas()
 
-    def to_polars(self, **options: Any) -> "pl.DataFrame":  # noqa: UP037
+    def to_polars(self, **options: Unpack[ActionOptions]) -> "pl.DataFrame":  # noqa: UP037
         """Run the query and return a Polars DataFrame, like `collect(**options).to_polars()`."""
         return self.collect(**options).to_polars()
 
-    def to_arrow(self, **options: Any) -> pa.Table:
+    def to_arrow(self, **options: Unpack[ActionOptions]) -> pa.Table:
         """Run the query and return an Arrow table, like `collect(**options).to_arrow()`."""
         return self.collect(**options).to_arrow()
 
@@ -263,7 +264,7 @@ class DatasetActions:
     def _streamed_rows(self) -> KeptRows:
         return reuse_or_collect(self._table, LazyCluster(self._peer), self.collect)
 
-    def explain(self, **options: Any) -> str:
+    def explain(self, **options: Unpack[ActionOptions]) -> str:
         """Describe the query plan without running the query.
 
         Args:

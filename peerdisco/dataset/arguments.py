@@ -4,12 +4,13 @@ import datetime as dt
 import math
 import operator
 import secrets
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
+from decimal import Decimal
 from functools import partial
 from itertools import accumulate, pairwise
 from numbers import Number, Real
-from typing import Any, Literal
+from typing import Any, Literal, TypedDict
 
 import numpy as np
 
@@ -30,7 +31,7 @@ from peerdisco.spec.table_changes import UPSERT
 type Format = Literal["arrow", "pandas", "polars", "numpy", "rows"]
 type Names = str | Sequence[str]
 """A column name, or a list of column names."""
-Result = SqlSource | float | bool | None
+Result = SqlSource | float | Decimal | bytes | dt.date | dt.time | dt.timedelta | None
 """The definition of a new column: a SQL expression, or a constant other than a string."""
 
 JOINS = ("inner", "left", "right", "full", "semi", "anti", "cross")
@@ -41,9 +42,44 @@ _OTHER_JOINS = {
 }
 _CONSTANTS = (Number, bytes, dt.date, dt.time, dt.timedelta)
 
-RESOURCES = ("cpus", "gpus", "memory", "labels")
-PARALLEL_OPTIONS = ("parallel", "task_rows", "call_timeout")
 CALL_TIMEOUT_S_MAX = 1_000_000
+
+
+class Resources(TypedDict, total=False):
+    """What each task of a Python function needs, as in `Stage`."""
+
+    cpus: int | None
+    gpus: float | None
+    memory: int | str | None
+    labels: str | Collection[str] | None
+
+
+class BatchOptions(Resources, total=False):
+    """The options of `map_batches` and `call`."""
+
+    parallel: bool | None
+    task_rows: int | None
+    call_timeout: float | None
+
+
+class RowOptions(BatchOptions, total=False):
+    """The options of a function that is called for each row."""
+
+    concurrency: int | None
+    rate: str | None
+    remember: str | None
+    max_calls: int | None
+    accept_remembered: bool | Literal["pay_again"] | None
+    wait_for_remembered: bool | None
+
+
+class MapRowOptions(RowOptions, total=False):
+    """The options of `Dataset.map`."""
+
+    batch_size: int | None
+
+
+RESOURCES = Resources.__optional_keys__
 
 
 def flatten_arguments(arguments: Iterable[Any]) -> tuple[Any, ...]:
@@ -257,8 +293,8 @@ def check_function(step: Function) -> None:
 
 
 def declare_parallel(step: Function, options: Mapping[str, Any], *, has_limits: bool) -> Function:
-    """Return a step with the settings from `PARALLEL_OPTIONS`. Raises TypeError or ValueError."""
-    parallel, task_rows, timeout_s = map(options.get, PARALLEL_OPTIONS)
+    """Return a step with the settings from `BatchOptions`. Raises TypeError or ValueError."""
+    parallel, task_rows, timeout_s = map(options.get, ("parallel", "task_rows", "call_timeout"))
     if not isinstance(parallel, bool | None):
         raise TypeError(
             f"parallel must be True or False; got {parallel!r:.100}. To limit the number of "

@@ -3,14 +3,14 @@
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import groupby
-from typing import Any
+from typing import Any, Unpack
 
 from peerdisco.client.errors import BadJob
 from peerdisco.client.submitting.stages import accepts, check_resources
 from peerdisco.client.tracebacks import with_short_traceback
 from peerdisco.dataset.arguments import (
-    PARALLEL_OPTIONS,
     RESOURCES,
+    BatchOptions,
     Names,
     Result,
     check_column_names,
@@ -49,7 +49,7 @@ def call(
     /,
     *columns: Names,
     type: Any = None,  # noqa: A002 - Users expect this name.
-    **resources: Any,
+    **resources: Unpack[BatchOptions],
 ) -> ColumnCall:
     """Define a new column for `Dataset.with_columns` by a Python function of other columns.
 
@@ -80,7 +80,7 @@ def call(
             f"call needs a function that takes one argument for each of the columns "
             f"{', '.join(names)}; got {function!r:.100}"
         )
-    for name in sorted(resources.keys() - {*RESOURCES, *PARALLEL_OPTIONS}):
+    for name in sorted(resources.keys() - BatchOptions.__optional_keys__):
         hint = ": for call limits, use map" if name in (*CALL_OPTIONS, "batch_size") else ""
         raise TypeError(f"call has no argument {name!r}{hint}")
     return ColumnCall(function, names, type, resources)

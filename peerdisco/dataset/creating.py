@@ -2,9 +2,10 @@
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, Unpack
 
 from peerdisco.client.jobs.inputs import Input
+from peerdisco.client.option_types import DatabaseOptions
 from peerdisco.client.resolve import LazyCluster, Peer
 from peerdisco.client.tracebacks import with_short_traceback
 from peerdisco.dataset.arguments import (
@@ -166,7 +167,7 @@ def read_sql(
     params: Sequence[Any] | Mapping[str, Any] | None = None,
     schema: Columns | None = None,
     arrow: bool = False,
-    **options: Any,
+    **options: Unpack[DatabaseOptions],
 ) -> Dataset:
     """Run a query in a database now, and return its rows as a dataset.
 

@@ -10,13 +10,14 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property, partial, reduce
 from inspect import isasyncgenfunction
-from typing import TYPE_CHECKING, Any, Literal, NoReturn
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, Unpack
 
 import pyarrow as pa
 
 from peerdisco.client.call_limits import limits_of
 from peerdisco.client.errors import BadJob
 from peerdisco.client.jobs.first_rows import Preview
+from peerdisco.client.option_types import ActionOptions
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.submitting.stages import check_resources
 from peerdisco.client.tracebacks import with_short_tracebacks
@@ -31,11 +32,14 @@ from peerdisco.dataset.api_hints import (
     with_usage_hint,
 )
 from peerdisco.dataset.arguments import (
-    PARALLEL_OPTIONS,
     RESOURCES,
+    BatchOptions,
     Format,
+    MapRowOptions,
     Names,
+    Resources,
     Result,
+    RowOptions,
     build_join,
     build_samples,
     check_column_names,
@@ -168,7 +172,9 @@ class Dataset(DatasetActions):
         self._table = node if node.is_typed else add_schema_step(node, schema)
 
     @sharing_one_time()
-    def filter(self, condition: SqlSource | Callable[[Any], object], **resources: Any) -> Dataset:
+    def filter(
+        self, condition: SqlSource | Callable[[Any], object], **resources: Unpack[RowOptions]
+    ) -> Dataset:
         """Keep the rows that satisfy a condition.
 
         Args:
@@ -316,7 +322,7 @@ class Dataset(DatasetActions):
         *,
         group_by: Names | None = None,
         categories: Categories | None = None,
-        **options: Any,
+        **options: Unpack[ActionOptions],
     ) -> Dataset:
         """Turn the values of a column into columns, each of which contains an aggregate.
 
@@ -466,7 +472,11 @@ class Dataset(DatasetActions):
         return self._then(Repartition(int(tasks)))
 
     def map(
-        self, function: Callable[[Any], Any], *, schema: Columns | None = None, **resources: Any
+        self,
+        function: Callable[[Any], Any],
+        *,
+        schema: Columns | None = None,
+        **resources: Unpack[MapRowOptions],
     ) -> Dataset:
         """Apply a Python function to each row.
 
@@ -498,7 +508,7 @@ class Dataset(DatasetActions):
         function: Callable[[Any], Iterable[Any]],
         *,
         schema: Columns | None = None,
-        **resources: Any,
+        **resources: Unpack[RowOptions],
     ) -> Dataset:
         """Apply a Python function that turns each row into any number of rows.
 
@@ -525,7 +535,7 @@ class Dataset(DatasetActions):
         format: Format = "arrow",
         schema: Columns | None = None,
         stack_vectors: bool | None = None,
-        **resources: Any,
+        **resources: Unpack[BatchOptions],
     ) -> Dataset:
         """Apply a Python function to batches of up to `rows` rows.
 
@@ -740,7 +750,7 @@ class Dataset(DatasetActions):
             raise TypeError("sort needs an order, such as 'n desc'")
         return self._then(Sort(terms))
 
-    def count(self, **options: Any) -> int:
+    def count(self, **options: Unpack[ActionOptions]) -> int:
         """Run the query and count its rows.
 
         Args:
@@ -752,7 +762,7 @@ class Dataset(DatasetActions):
         (count,) = self.group_by().agg(value="count(*)").collect(**options)
         return int(count)
 
-    def persist(self, **options: Any) -> Dataset:
+    def persist(self, **options: Unpack[ActionOptions]) -> Dataset:
         """Run the query now and store its rows, so that later actions do not recompute them.
 
         Args:
@@ -807,7 +817,7 @@ class Dataset(DatasetActions):
         if not source.stored_rows.is_inline:
             connect(self._peer).purge(source.stored_rows.job)
 
-    def describe(self, **options: Any) -> Summary:
+    def describe(self, **options: Unpack[ActionOptions]) -> Summary:
         """Count the values of every column and find their range. `summary` adds more statistics.
 
         Args:
@@ -821,7 +831,7 @@ class Dataset(DatasetActions):
         summary = describe_cells(self._for_display()._then(Cells()), options)
         return summary.without_ranges(list_undecided_outputs(self._table))
 
-    def summary(self, **options: Any) -> Summary:
+    def summary(self, **options: Unpack[ActionOptions]) -> Summary:
         """Like `describe`, but add the mean, standard deviation and quartiles of numbers.
 
         The added statistics are computed from all rows, and ignore nulls and NaNs as in pandas. As
@@ -928,12 +938,9 @@ class Dataset(DatasetActions):
     ) -> Dataset:
         check_function(step)
         is_by_row = isinstance(step, RowFunction)
-        allowed = {*RESOURCES, *(CALL_OPTIONS if is_by_row else ())}
-        if step.method != "map_groups":
-            allowed.update(PARALLEL_OPTIONS)
-        if step.method == "map":
-            allowed.add("batch_size")
-        for name in sorted(resources.keys() - allowed):
+        kinds = {"map": MapRowOptions, "map_groups": Resources}
+        allowed = kinds.get(step.method, RowOptions if is_by_row else BatchOptions)
+        for name in sorted(resources.keys() - allowed.__optional_keys__):
             hint = ""
             if name in (*CALL_OPTIONS, "batch_size"):
                 hint = ": for batches with limits, use map(function, batch_size=N, ...)"
@@ -1046,7 +1053,7 @@ class Groups:
         format: Format = "arrow",
         schema: Columns | None = None,
         stack_vectors: bool | None = None,
-        **resources: Any,
+        **resources: Unpack[Resources],
     ) -> Dataset:
         """Call a Python function once for each group.
 

@@ -1,4 +1,6 @@
-"""The pytest fixtures that run your code under faults: `simulate_job` and `simulate_program`.
+"""The pytest fixtures for your code: `empty_tags`, `simulate_job` and `simulate_program`.
+
+`empty_tags` gives a test a node without tags. The other two run the code under faults:
 
     def test_counts_survive_anything(simulate_job):
         trial = simulate_job(WordCount, input=["tests/words.txt"], nodes=5, seeds=20)
@@ -14,14 +16,17 @@ Registered as an entry point of pytest; nothing is imported before a fixture is 
 
 import dataclasses
 import shlex
+import shutil
 import sys
 from collections.abc import Callable, Iterable, Sequence
+from itertools import filterfalse
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 if TYPE_CHECKING:
+    from peerdisco.client.cluster import Cluster
     from peerdisco.client.jobs.inputs import Input
     from peerdisco_sim.userjob.load import Source
     from peerdisco_sim.userjob.trial import Trial
@@ -40,6 +45,42 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--peerdisco-seed", type=int, help="run this seed only")
     group.addoption("--peerdisco-seeds", type=int, help="how many seeds instead of the tests' own")
     group.addoption("--peerdisco-fault", metavar="KIND:STEP", help="a program's only fault")
+
+
+@pytest.fixture(scope="session")
+def _peerdisco_test_node(tmp_path_factory: pytest.TempPathFactory) -> tuple[Cluster, Path]:
+    """Start one embedded node for all tests. Its memoized results go to the returned folder."""
+    from peerdisco.client.resolve import EMBEDDED, start_embedded
+
+    state = tmp_path_factory.mktemp("peerdisco-state")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("XDG_STATE_HOME", str(state))
+        return start_embedded(EMBEDDED), state
+
+
+@pytest.fixture
+def empty_tags(
+    _peerdisco_test_node: tuple[Cluster, Path], monkeypatch: pytest.MonkeyPatch
+) -> Cluster:
+    """Make the default cluster a temporary node that has no tags and no memoized results.
+
+    Child processes of the test use the same node. Your own cluster and tags are never touched.
+    """
+    from peerdisco import DDFS
+    from peerdisco.client import resolve
+    from peerdisco_common.addresses import format_address
+    from peerdisco_common.urls import is_internal_tag
+
+    cluster, state = _peerdisco_test_node
+    monkeypatch.setitem(resolve.started_nodes, True, cluster)
+    monkeypatch.setenv(resolve.VARIABLE, format_address(cluster.session.addresses[0]))
+    monkeypatch.setenv("XDG_STATE_HOME", str(state))
+    ddfs = DDFS(cluster)
+    for tag in filterfalse(is_internal_tag, [*ddfs.list(), *ddfs.list(deleted=True)]):
+        ddfs.delete(tag, now=True)
+    shutil.rmtree(state)
+    state.mkdir()
+    return cluster
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ from functools import partial
 from itertools import islice
 from queue import Empty, SimpleQueue
 from types import TracebackType
-from typing import Any, Literal
+from typing import Any, Literal, Unpack
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.items.dispatcher import Dispatcher
@@ -20,6 +20,7 @@ from peerdisco.client.items.function_names import function_name
 from peerdisco.client.items.item_job import ItemJob
 from peerdisco.client.items.snapshots import NamedFunction, Snapshots
 from peerdisco.client.items.watched_calls import WatchedCalls, WatchedFuture
+from peerdisco.client.option_types import ExecutorOptions
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.steps.current import Steps
 from peerdisco.client.submitting.stages import RESOURCES, check_resources
@@ -60,7 +61,7 @@ class Executor(futures.Executor):
         *,
         peer: Peer = None,
         show_output: bool | None = None,
-        **options: Any,
+        **options: Unpack[ExecutorOptions],
     ) -> None:
         if max_workers is not None:
             if operator.index(max_workers) <= 0:
@@ -72,12 +73,12 @@ class Executor(futures.Executor):
             raise TypeError("initializer must be a callable")
         self._limit: int | None = options.get("max_cores")
         self._cluster = cluster = connect(peer)
-        options["show_output"] = show_output
+        given = {**options, "show_output": show_output}
         new_job = partial(
-            ItemJob.for_calls, initializer, tuple(initargs), JOB_PREFIX, cluster, options
+            ItemJob.for_calls, initializer, tuple(initargs), JOB_PREFIX, cluster, given
         )
         calls = new_job().calls  # refuses bad options; a job is submitted only with its first calls
-        self._resources_per_call = _resources_per_call(options)
+        self._resources_per_call = _resources_per_call(given)
         self._dispatcher = Dispatcher(
             cluster,
             partial(new_job, calls),

@@ -59,7 +59,7 @@ from peerdisco.program.modules import as_libraries
 from peerdisco.spec.calls.asynchrony import unwrap_callable
 from peerdisco.spec.calls.call_limits import CallLimits
 from peerdisco.spec.calls.call_options import CALL_OPTIONS, MAP_OPTIONS
-from peerdisco.spec.job_options import OPTIONS, BadOption, checked
+from peerdisco.spec.job_options import OPTIONS, BadOption, Scope, accepted_by, checked
 from peerdisco.spec.limits import OverLimit
 from peerdisco.spec.option_checks import check_not_async
 from peerdisco.worker.process.main_shim import is_in_task
@@ -68,12 +68,7 @@ from peerdisco_common.range_file import RangeFile
 from peerdisco_common.rest.jobs import DoneBatch, DoneBatches, ErrorView
 from peerdisco_common.urls import HIDDEN_URL
 
-ITEM_OPTIONS = (
-    *("cpus", "memory", "gpus", "labels", "backups", "retries", "retry_on", "timeout"),
-    *("max_cores", "priority", "required_files", "required_modules", "isolated", "owner"),
-    *("packages", "wheels", "secrets", "env", "scratch_files"),
-)
-"""The options of `peerdisco.map` and `Executor`. All but the last also apply to `Job.run`."""
+ITEM_OPTIONS = accepted_by(Scope.ITEMS)
 
 HASHED_FUNCTION_BYTES_MAX = 1 << 20
 UNLISTED_BLOBS_MAX = 256

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Itera
 from concurrent.futures import Future
 from contextlib import closing, contextmanager, suppress
 from functools import partial
-from typing import Any, Literal, NoReturn, SupportsIndex, overload
+from typing import Any, Literal, NoReturn, SupportsIndex, Unpack, overload
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import (
@@ -34,6 +34,7 @@ from peerdisco.client.jobs.future import VERSION_NEVER
 from peerdisco.client.jobs.links import link_to_job
 from peerdisco.client.jobs.plain_names import ask_for_full_name
 from peerdisco.client.jobs.progress import Show, is_interactive, new_display
+from peerdisco.client.option_types import MapOptions
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.steps.current import Steps, peeking
 from peerdisco.client.transport.forking import at_exit
@@ -78,7 +79,7 @@ def map[T](  # noqa: A001 - it stands for the builtin
     batch_size: int | None = None,
     max_failures: int | None = None,
     scratch_files: bool | None = None,
-    **options: Any,
+    **options: Unpack[MapOptions],
 ) -> Map[T]:
     """Call a function on each item in parallel on the cluster, like the built-in `map`.
 
@@ -133,8 +134,11 @@ def map[T](  # noqa: A001 - it stands for the builtin
     resumed_name = None
     if resume is not None:
         peer, resumed_name = _resolve_resume(resume, peer)
-    options |= {"show_output": show_output, "concurrency": concurrency, "rate": rate}
-    options |= {
+    given = {
+        **options,
+        "show_output": show_output,
+        "concurrency": concurrency,
+        "rate": rate,
         "remember": remember,
         "max_calls": max_calls,
         "batch_size": batch_size,
@@ -144,7 +148,7 @@ def map[T](  # noqa: A001 - it stands for the builtin
         "wait_for_remembered": wait_for_remembered,
     }
     arguments = zip(*iterables, strict=False)
-    items = ItemJob.of_items(function, arguments, name, peer, options, resumed_name, iterables)
+    items = ItemJob.of_items(function, arguments, name, peer, given, resumed_name, iterables)
     if resumed_name is not None:
         Steps.current.work.excuse_job(resumed_name)
     if items.resumed is not None:

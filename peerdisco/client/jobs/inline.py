@@ -29,6 +29,7 @@ from peerdisco.client.results import ResultUrls
 from peerdisco.client.storage.chunks import choose_chunk_size
 from peerdisco.client.tagging.tagnames import default_token
 from peerdisco.client.tagging.walking import expand
+from peerdisco.client.tracebacks import running_task
 from peerdisco.client.transport.connection import Body
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
@@ -111,7 +112,7 @@ class InlineJob:
         self._bad_records = BadRecordList()
         try:
             spec = parse(pack).spec
-            with _use_job_variables(spec):
+            with _use_job_variables(spec), running_task():
                 self._view = self._run(spec, plan.functions)
         except TooManyBadRecords as error:
             raise JobError(name, "\n".join([str(error), *error.__notes__])) from error.__cause__
@@ -345,7 +346,7 @@ def run_again(
     }
     if view.ranges and not index:
         runner.use_ranges(view.ranges)
-    with _use_job_variables(pack.spec):
+    with _use_job_variables(pack.spec), running_task():
         outputs = local_task.run(runner, index, int(number))
     return ResultUrls([output.urls for output in outputs], workspace)
 

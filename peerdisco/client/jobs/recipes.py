@@ -1,7 +1,7 @@
 """Computes the cache key of each stage of a job with `cache`.
 
 A stage's key, called its recipe, is a hash of everything that determines the stage's output. Every
-option is included unless `NOT_IN_KEY` lists it, so overlooking a new option can cause a cache miss
+option is included unless its row opts out, so overlooking a new option can cause a cache miss
 but never a wrong result. The coordinator adds each task's inputs to the key
 (`node/coordination/state/task_keys.py`), and `program/fingerprint.py` hashes the values.
 """
@@ -40,7 +40,14 @@ from peerdisco.program.modules import (
     own_names,
 )
 from peerdisco.spec.inputs.stage_inputs import may_read, read_later
-from peerdisco.spec.job_options import DISCO_PACK, NATIVE_ATTRIBUTES, OPTIONS, Source, is_total
+from peerdisco.spec.job_options import (
+    DISCO_PACK,
+    NATIVE_ATTRIBUTES,
+    NOT_IN_KEY,
+    OPTIONS,
+    Source,
+    is_total,
+)
 from peerdisco_common.codec import BadMessage
 
 CACHE_S = 7 * 86_400.0
@@ -54,24 +61,6 @@ labels, a count with a combiner took 4% more CPU time with 256 labels, and 20% m
 DETAILS_MAX = 100
 """How many of a stage's functions and globals are hashed separately to explain cache misses."""
 
-NOT_IN_KEY = frozenset(
-    {
-        *("input", "inputs", "split_size", "group_files"),  # they are in the keys of the tasks
-        *(
-            "sql_inputs",
-            "text_inputs",
-            "texts_in_place",
-        ),  # they only choose how the inputs are divided
-        "query_times",  # the stages that use one have it in their SQL
-        *("mode", "output_change", "output_guard"),  # only the commit reads them
-        *("retries", "retry_on", "timeout", "max_failed_inputs", "max_bad_records", "backups"),
-        *("cpus", "gpus", "labels", "memory", "max_cores", "priority", "runner", "wheels"),
-        "is_small",  # only the nodes' scheduling reads it
-        *("owner", "save", "save_results", "status_interval", "warnings", "scratch_files"),
-        *("cache", "cache_for", "resume", "recompute_from", "resumable_for"),
-    }
-)
-"""The options that do not affect the output of a successful task."""
 OF_RESULTS = frozenset(
     {"output", "output_format", "output_columns", "output_shape", "row_group_rows", "temporary"}
 )
@@ -264,7 +253,9 @@ class _Recipes:
         is_last = number == len(self._stages) - 1
         for name, value in (plan.values | plan.functions).items():
             option = OPTIONS.get(name)
-            if name in NOT_IN_KEY | _HASHED_IN_PARTS or (name in OF_RESULTS and not is_last):
+            if name in {*NOT_IN_KEY, *_HASHED_IN_PARTS, "warnings"} or (
+                name in OF_RESULTS and not is_last
+            ):
                 continue
             if option is None or option.stage in ("", stage):
                 yield name, value

@@ -13,15 +13,10 @@ from peerdisco.dataset.execution.running import _missing_libraries
 from peerdisco.functions.readers import arrow_reader
 from peerdisco.messages import TableChange
 from peerdisco.spec.inputs.stage_inputs import NO_INPUT
-from peerdisco.spec.job_options import BadOption
+from peerdisco.spec.job_options import BadOption, Scope, accepted_by
 from peerdisco.spec.variables import checked_secrets
 
-OPTIONS = (
-    *("name", "peer", "show", "runner", "owner", "profile", "secrets", "env"),
-    *("packages", "wheels", "required_files", "required_modules"),
-    *("memory", "labels", "priority", "retries", "retry_on", "timeout"),
-)
-"""The options of a database job. None of them can reuse an earlier result or skip rows."""
+OPTIONS = ("name", "peer", "show", *accepted_by(Scope.DATABASE))
 DRIVER = "psycopg[binary]"
 
 

@@ -17,13 +17,10 @@ from peerdisco.dataset.plan.query_times import find_times, restore_times
 from peerdisco.errors import CommError
 from peerdisco.messages import TableChange
 from peerdisco.spec.job_names import PREFIX_CHARACTERS_MAX
+from peerdisco.spec.job_options import Scope, accepted_by
 from peerdisco.spec.wire_versions import Feature
 
-SHARED_OPTIONS = (
-    *("peer", "show", "runner", "owner", "partitions", "split_size", "packages", "wheels"),
-    *("memory", "labels", "max_cores", "priority", "backups", "retries", "resumable_for"),
-    *("secrets", "env"),  # They may contain the credentials of the target's object store.
-)
+SHARED_OPTIONS = ("peer", "show", *accepted_by(Scope.MERGE))
 """The options that apply to every job of a merge.
 
 `max_failed_inputs` is excluded, because skipping a file during the rewrite would lose its rows.

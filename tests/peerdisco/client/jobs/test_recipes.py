@@ -18,7 +18,7 @@ from peerdisco.client.jobs.packing import build_worker_pack
 from peerdisco.client.jobs.planning import collect_arguments, plan_job
 from peerdisco.program import modules
 from peerdisco.spec import job_options
-from peerdisco.spec.job_options import DISCO_PACK, OPTIONS, Destination, Option
+from peerdisco.spec.job_options import DISCO_PACK, Destination, Option
 
 HEAD = """\
 import abc, collections, dataclasses, enum, functools, operator, re, typing
@@ -452,14 +452,6 @@ def test_a_new_option_is_part_of_the_cache_key_by_default(monkeypatch):
     new = Option("flavour", "", Destination.CLIENT)
     monkeypatch.setattr(job_options, "_TABLE", (*job_options._TABLE, new))
     assert [True] == changed(*(reuse_of({"map": max, "flavour": one}) for one in "ab"))
-
-
-@pytest.mark.ci
-def test_options_excluded_from_the_cache_key_all_exist():
-    of_datasets = {"query_times", "sql_inputs", "text_inputs", "is_small", "scratch_files"}
-    internal = {"warnings", "output_change", "output_guard", "output_shape", "texts_in_place"}
-    internal |= of_datasets
-    assert internal == (recipes.NOT_IN_KEY | recipes.OF_RESULTS) - OPTIONS.keys()
 
 
 @pytest.mark.quick
