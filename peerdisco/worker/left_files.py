@@ -6,6 +6,7 @@ read-only tokens. Next: `peerdisco/client/jobs/kept_files.py`, which fetches the
 
 import os
 import stat
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
@@ -87,6 +88,8 @@ class FolderWatch:
     ) -> KeptFiles:
         """Archive the smallest files first, so that a large scratch file displaces no report.
 
+        If there are too many files, those with the rarest suffixes come first, for the same reason.
+
         If a file has only grown since the last archive, as a log does, only its new end is stored.
         """
         import tarfile  # Most tasks leave no files.
@@ -94,12 +97,15 @@ class FolderWatch:
         texts = [form for secret in secrets for form in list_forms(secret)]
         forms = [text.encode(encoding) for text in texts for encoding in ("utf-8", "utf-16-le")]
         statuses = {name: Path(self._folder, name).lstat() for name in names}
+        kinds = {name: os.path.splitext(name)[1] for name in statuses}
+        counts = Counter(kinds.values() if len(kinds) > FILES_MAX else ())
+        order = sorted(statuses, key=lambda name: (counts[kinds[name]], statuses[name].st_size))
         kept = KeptFiles()
         lost = []
         archive.write(FILES_MAGIC)
         with tarfile.open(fileobj=archive, mode="w|") as tar:
-            for name, status in sorted(statuses.items(), key=lambda item: item[1].st_size):
-                path = Path(self._folder, name)
+            for name in order:
+                path, status = Path(self._folder, name), statuses[name]
                 if not stat.S_ISREG(status.st_mode):
                     kept.irregular.append(name)
                 elif kept.size + status.st_size > FILES_BYTES_MAX or len(kept.names) == FILES_MAX:
