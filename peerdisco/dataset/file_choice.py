@@ -22,6 +22,7 @@ from peerdisco_common.rest.file_names import without_compression
 from peerdisco_common.urls import has_scheme
 
 DELETE_ROWS = f"delete its rows with replace_where on the column {NAME}"
+SUFFIX_CHARACTERS = 8
 
 
 @dataclass(frozen=True)
@@ -37,7 +38,7 @@ class FileChoice:
     """Compares the files of a source with a table's record.
 
     Attributes:
-        listed: The number of files in the source.
+        files: The files of the source, by name.
         unchanged: The files whose rows the table has, by the names in those rows.
         unknown: The other files, whose contents `choose` needs.
         copies: The name of the original of each copy that `choose` has left out.
@@ -46,7 +47,7 @@ class FileChoice:
     def __init__(self, files: Mapping[str, Delivery], record: Record, rules: Rules) -> None:
         self._record = record
         self._rules = rules
-        self.listed = len(files)
+        self.files = files
         self._names = dict(_match_names(files, record))
         """The name in the table's rows, by the name of the file."""
         self._originals: dict[str, list[str]] = {}
@@ -60,24 +61,23 @@ class FileChoice:
 
     def list_former_contents(self) -> list[str]:
         """Return the contents of the loaded files that may have vanished or changed."""
-        originals = self._originals.items()
-        return [contents for contents, names in originals if set(names) - self.unchanged.keys()]
+        return [
+            contents
+            for contents, names in self._originals.items()
+            if not all(name in self.unchanged for name in names)
+        ]
 
     def find_original(self, contents: str) -> str:
         """Return the name of a loaded file with these contents, or "" if there is none."""
         return self._originals.get(contents, [""])[0]
 
-    def is_listed(self, name: str) -> bool:
-        """Return True if the source still has the file that a name in the table's rows means."""
-        return name in self._names.values()
-
     def list_suspects(self) -> list[Delivery]:
         """Return the unchanged files without recorded contents that a new file may be a copy of."""
-        new = {_summarize(file.name, file.stamp) for file in self.unknown}
+        new = {mark for file in self.unknown for mark in (_stem(file.name), _size(file.stamp))}
         return [
             file
             for name, file in self.unchanged.items()
-            if _lacks_contents(self._record, name) and _summarize(name, file.stamp) in new
+            if _lacks_contents(self._record, name) and new & {_stem(name), _size(file.stamp)}
         ]
 
     def choose(self, scanned: Sequence[Delivery]) -> list[Delivery]:
@@ -101,17 +101,26 @@ class FileChoice:
         changed = []
         for file in files:
             own = self._names.get(file.name)
-            replaced = [taken[file.name]] if file.name in taken else []
-            if own is not None and own not in successors and not file.error:
-                if file.is_empty:
-                    error = "it is empty now, so its earlier rows stay. If it is right, "
-                    chosen.append(replace(file, error=error + DELETE_ROWS))
-                    continue
+            name = taken.get(file.name)
+            if own is None or own in successors or file.error:
+                chosen.append(self._replacing(file, name))
+            elif file.is_empty:
+                error = f"it is empty now, so its earlier rows stay. If it is right, {DELETE_ROWS}"
+                chosen.append(replace(file, error=error))
+            elif name is None:
                 changed.append(file)
-                replaced.append(own)
-            chosen.append(replace(file, replaces={name: self._record[name] for name in replaced}))
+                chosen.append(self._replacing(file, own))
+            elif self._rules.same_contents == COPY:
+                # Numbered rotation has reused the name of rows that must stay.
+                suffix = f"{file.suffix}#{file.contents[-SUFFIX_CHARACTERS:]}"
+                chosen.append(self._replacing(replace(file, suffix=suffix), name))
+            else:
+                raise self._refuse(file, "has lost its own contents, and now has those of", name)
         self._check_changed(changed)
         return chosen
+
+    def _replacing(self, file: Delivery, name: str | None) -> Delivery:
+        return file if name is None else replace(file, replaces={name: self._record[name]})
 
     def _note_if_unchanged(self, file: Delivery) -> bool:
         name = self._names.get(file.name)
@@ -130,54 +139,73 @@ class FileChoice:
         doubled or lost if only one of a rotated log's two files were skipped as bad.
         """
         is_copy = self._rules.same_contents == COPY
-        changed = {self._names[file.name] for file in files if file.name in self._names}
+        # These names need new rows. With copies, a file that only repeats another one needs none.
+        reused = {
+            own
+            for file in files
+            if (own := self._names.get(file.name)) is not None
+            and not (
+                is_copy
+                and (file.contents in self._originals or self._find_former(file) not in (None, own))
+            )
+        }
         successors: dict[str, Delivery] = {}
         first_names: dict[str, str] = {}
         files = [file for file in files if not (file.error or file.is_empty)]
         for file in sorted(files, key=lambda file: (-file.size, file.name not in self._names)):
             own = self._names.get(file.name)
-            equal = [name for name in self._originals.get(file.contents, ()) if name not in changed]
+            equal = [name for name in self._originals.get(file.contents, ()) if name not in reused]
             first = first_names.setdefault(file.contents, file.name)
-            if is_copy and own is None and (equal or first != file.name):
+            if is_copy and (equal or (own is None and first != file.name)):
                 self.copies[file.name] = [*equal, first][0]
+            elif equal:
+                raise self._refuse(file, "has the same contents as", equal[0])
+            elif (name := self._find_former(file)) is None:
                 continue
-            if equal:
-                raise self._refuse(file, "has the same contents as", equal[0], is_copy=own is None)
-            former = [
-                name
-                for contents in (*file.beginnings, file.contents)
-                for name in self._originals.get(contents, ())
-                if name not in self.unchanged
-            ]
-            if not former:
-                continue
-            name = own if own is not None and own in former else former[-1]
-            if successors.setdefault(name, file) is not file:
-                relation = f"shares its beginning with {successors[name].name}, and with"
-                raise self._refuse(file, relation, name, is_copy=False)
-            if name != own and not (is_copy or (self._rules.replace_changed and name in changed)):
-                raise self._refuse(file, "begins with the whole contents of", name, is_copy=True)
-        # A file that has only grown is an ordinary changed file.
-        return {name: file for name, file in successors.items() if name != file.name}
+            elif (other := successors.setdefault(name, file)) is not file:
+                problem = f"{file.name} and {other.name} both begin with the loaded rows of {name}"
+                raise refuse_repeated(problem, may_be_copy=False)
+            elif name != own and name in self.files and _stem(name) == _stem(file.name):
+                problem = f"{file.name} has the earlier contents of {name}"
+                raise refuse_repeated(problem, may_be_copy=False)
+            elif name != own and not (is_copy or (self._rules.replace_changed and name in reused)):
+                raise self._refuse(file, "begins with the whole contents of", name)
+        # Without copies, a file that has grown is an ordinary changed file.
+        return {
+            name: file
+            for name, file in successors.items()
+            if is_copy or name != self._names.get(file.name)
+        }
 
-    def _refuse(self, file: Delivery, relation: str, original: str, *, is_copy: bool) -> BadInput:
-        return refuse_repeated(
-            f"{file.name} {relation} {original}, which {self._rules.table} has loaded",
-            may_be_copy=is_copy,
-        )
+    def _find_former(self, file: Delivery) -> str | None:
+        """Return the vanished or changed file that a file begins with, preferring its own name."""
+        names = [
+            name
+            for contents in (*file.beginnings, file.contents)
+            for name in self._originals.get(contents, ())
+            if name not in self.unchanged
+        ]
+        own = self._names.get(file.name)
+        return own if own in names else next(reversed(names), None)
+
+    def _refuse(self, file: Delivery, relation: str, original: str) -> BadInput:
+        problem = f"{file.name} {relation} {original}, which {self._rules.table} has loaded"
+        return refuse_repeated(problem, may_be_copy=True)
 
     def _check_changed(self, changed: Sequence[Delivery]) -> None:
         table = self._rules.table
-        if changed and not self._rules.replace_changed:
-            raise refuse_changed([file.name for file in changed], f"it was loaded into {table}")
         for file in changed:
             own = self._names[file.name]
-            if _stem(own) not in (_stem(file.name), _stem(file.name_without_sheet)):
+            # Release 0.11.0 never named the sheet.
+            plain = file.name_without_sheet if _lacks_contents(self._record, own) else file.name
+            if _stem(own) not in (_stem(file.name), _stem(plain)):
                 raise BadInput(
-                    f"{table} has rows of {own}, but that name lacks a part of the URL, so they "
-                    f"may or may not come from {file.name}. If they do, {DELETE_ROWS}. Otherwise, "
-                    "write the whole URL of their file into that column"
+                    f"{table} has rows of {own}, which may or may not mean {file.name}. If it "
+                    f"does, {DELETE_ROWS}. Otherwise, write the whole name of their file or sheet "
+                    "into that column"
                 )
+        if changed and not self._rules.replace_changed:
+            raise refuse_changed([file.name for file in changed], f"it was loaded into {table}")
 
     def check_rows_without_contents(self, exists: Callable[[str], bool]) -> None:
         """Raise BadInput if a new file seems to repeat a file that is no longer in the source."""
@@ -217,7 +245,7 @@ def refuse_changed(names: Sequence[str], since: str) -> BadInput:
 
 def refuse_repeated(problem: str, *, may_be_copy: bool) -> BadInput:
     """Return the error for a file that may be either a copy or a new delivery."""
-    remedy = "remove one of them from the source"
+    remedy = "remove the outdated file"
     if may_be_copy:
         remedy = f"pass same_contents={COPY!r} to read, which keeps each row once"
     return BadInput(
@@ -251,4 +279,8 @@ def _lacks_contents(record: Record, name: str) -> bool:
 
 def _summarize(name: str, stamp: str) -> tuple[str, str]:
     """Return a file's base name and stored size, which a copy of it usually keeps."""
-    return name.rpartition("/")[2], stamp.partition("-")[0]
+    return name.rpartition("/")[2], _size(stamp)
+
+
+def _size(stamp: str) -> str:
+    return stamp.partition("-")[0]

@@ -21,7 +21,13 @@ from peerdisco.client.resolve import Peer
 from peerdisco.client.steps.current import read_recorded
 from peerdisco.client.table_ids import table_id
 from peerdisco.client.warnings import deferred_warnings
-from peerdisco.dataset.file_choice import DELETE_ROWS, FileChoice, Rules, refuse_changed
+from peerdisco.dataset.file_choice import (
+    DELETE_ROWS,
+    FileChoice,
+    Rules,
+    refuse_changed,
+    refuse_repeated,
+)
 from peerdisco.dataset.sources.contents import Scanner
 from peerdisco.dataset.sources.declared import Columns
 from peerdisco.dataset.sources.deliveries import (
@@ -137,7 +143,7 @@ def select_new_files(
 
     def compare_names() -> FileChoice:
         sheet = f"#{options['sheet']}" if "sheet" in options else ""
-        listed = (replace(file, sheet=sheet) for file in list_deliveries(jobs.cluster, inputs))
+        listed = (replace(file, suffix=sheet) for file in list_deliveries(jobs.cluster, inputs))
         choice = FileChoice(_keep_latest(listed, record, rules), record, rules)
         choice.check_rows_without_contents(os.path.exists)
         return choice
@@ -153,7 +159,7 @@ def select_new_files(
                 "Load their tags one after the other"
             )
     parts = frozenset(loaded.paths_with_rows)
-    load = Load(rules.table, files, choice.listed, parts, record, same_contents, choice.copies)
+    load = Load(rules.table, files, len(choice.files), parts, record, same_contents, choice.copies)
     load = load.without({key: file.error for key, file in files.items() if file.error})
     return Selection(load, next(reversed(choice.unchanged.values()), None))
 
@@ -179,28 +185,34 @@ def _choose_by_contents(
     A copy or a touched file leaves no trace in the table. This machine's cache remembers its
     contents, so that not every later load has to read it again.
     """
-    files = [*choice.unknown, *choice.list_suspects()]
+    suspects = {file.name: file for file in choice.list_suspects()}
+    files = [*choice.unknown, *suspects.values()]
     keys = {file.name: hash_cache.make_key(rules.table, file.name) for file in files}
     cache = read_recorded("recall digests", list(keys), partial(hash_cache.load, keys.values()))
-    known, unknown, former_copies = [], [], {}
+    known: dict[str, Delivery] = {}
+    originals = {}
     for file in files:
         guard, contents = json.loads(cache.get(keys[file.name], b'["", ""]'))
-        original = choice.find_original(contents)
-        if original and guard == file.stamp + file.guard:
-            known.append(replace(file, contents=contents))
-        else:
-            unknown.append(file)
-            former_copies[file.name] = original
+        originals[file.name] = choice.find_original(contents)
+        if guard == file.stamp + file.guard and (originals[file.name] or file.name in suspects):
+            known[file.name] = replace(file, contents=contents)
+    unknown = [file for file in files if file.name not in known]
+    # Of two equal new files, the first is loaded. That should not be an earlier copy.
+    unknown.sort(key=lambda file: bool(originals[file.name]))
     scanned = Scanner.looking_for(choice.list_former_contents(), options).scan_all(unknown, peer)
-    chosen = choice.choose([*known, *scanned])
-    for file in chosen if rules.same_contents != NEW else ():
-        original = former_copies.get(file.name, "")
-        if original and not (file.replaces or file.error or choice.is_listed(original)):
+    chosen = choice.choose([*known.values(), *scanned])
+    for file in (file for file in chosen if rules.same_contents != NEW and not file.error):
+        is_stale = file.name in known and rules.replace_changed
+        if (original := originals.get(file.name)) and (is_stale or not file.replaces):
             raise BadInput(
-                f"{file.name} was a copy of {original}, which {rules.table} has loaded, and has "
-                f"changed since. If it is a correction of that file, {DELETE_ROWS}. If it is a new "
-                "delivery, give it a name of its own"
+                f"{file.name} was left out as a copy of {original}, and one of them has changed "
+                f"since. Remove the copy from the source. If the copy is the correction, keep it, "
+                f"remove the original, and {DELETE_ROWS}. If it is a new delivery, rename it"
             )
+        for name in (name for name in file.replaces if name not in choice.files):
+            if os.path.exists(name):
+                problem = f"{file.name} begins with {name}, which still exists outside the source"
+                raise refuse_repeated(f"{problem}, and is loaded", may_be_copy=False)
     names = {file.name for file in chosen}
     hash_cache.save(
         {

@@ -5,6 +5,7 @@ bytes. `HEAD` is a short digest of the longest beginning whose size is a power o
 pass over a new file finds every known file that it begins with, however many files are known.
 """
 
+import codecs
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -32,6 +33,8 @@ from peerdisco_common.urls import has_scheme
 CLIENT_BYTES_MAX = 1 << 30
 """If the new files outside this machine are larger in total, a job computes their digests."""
 HEAD_BYTES, DIGEST_BYTES = 4, 16
+_BLANK = codecs.BOM_UTF8 + b" \t\r\n\0"
+"""A file of only these bytes has the size 0, because it is what a failed download leaves."""
 
 
 @dataclass(frozen=True)
@@ -96,9 +99,11 @@ class Scanner:
         """Yield the contents of the beginnings that may be known, and then of the whole file."""
         digest = blake3(sheet.encode())
         size, head, stops, known = 0, "", [1], set[int]()
+        is_blank = True
         while block := content.read(min(stops[-1] - size, READ_BYTES)):
             digest.update(block)
             size += len(block)
+            is_blank = is_blank and not block.strip(_BLANK)
             if size < stops[-1]:
                 continue
             stops.pop()
@@ -108,7 +113,7 @@ class Scanner:
                 stops = [2 * size, *sorted((s for s in known if size < s < 2 * size), reverse=True)]
             if size in known:
                 yield f"{size}-{head}-{digest.hexdigest(DIGEST_BYTES)}"
-        yield f"{size}-{head}-{digest.hexdigest(DIGEST_BYTES)}"
+        yield f"{0 if is_blank else size}-{head}-{digest.hexdigest(DIGEST_BYTES)}"
 
 
 def _open(file: Delivery, cluster: Cluster) -> Any:

@@ -75,7 +75,7 @@ class Delivery:
         whole: The file, unless a tag stores it in chunks.
         location: The path or the URL with its credentials, unless the file is in a tag.
         guard: Like `stamp`, but it also changes if a local file is swapped and put back.
-        sheet: `#` and the sheet that was chosen, if any.
+        suffix: `#` and the chosen sheet, or a digest if the name is taken by other rows.
         beginnings: The contents of those beginnings of the file that may be loaded files.
         error: Why the file cannot be loaded, if that is known.
         replaces: What the table has of the files whose rows this file replaces.
@@ -88,7 +88,7 @@ class Delivery:
     whole: File | None
     location: str = ""
     guard: str = ""
-    sheet: str = ""
+    suffix: str = ""
     contents: str = ""
     beginnings: Sequence[str] = ()
     error: str = ""
@@ -97,7 +97,7 @@ class Delivery:
     @property
     def name(self) -> str:
         """The name in the file's rows."""
-        return self.name_without_sheet + self.sheet
+        return self.name_without_sheet + self.suffix
 
     @property
     def former_name(self) -> str:
@@ -122,7 +122,7 @@ class Delivery:
 
     @property
     def is_empty(self) -> bool:
-        """Whether the file has no bytes after decompression."""
+        """Whether the file has nothing but white space after decompression."""
         return self.contents.startswith("0-")
 
 
@@ -264,12 +264,12 @@ def _identify(file: File, folders: dict[str, dict[str, Any]]) -> Delivery:
     name = printable_name(identify_url(location) if has_scheme(location) else location)
     part = parse_part_path(name.rpartition("/")[2])
     if part and (part.write or isinstance(file.job_input, TableFile)):
-        raise _refuse_table(name)
+        raise _refuse_table(shown(name))
     try:
         stamp, guard = _find_stamp(location, folders)
     except Exception as error:  # The errors of fsspec have no common base class.
         reason = without_credentials(f"{type(error).__name__}: {error}", location)
-        raise _refuse(name, f"this machine cannot find its version ({reason})") from None
+        raise _refuse(shown(location), f"this machine cannot find its version ({reason})") from None
     return Delivery(name, stamp, file.name, [file.job_input], file, location, guard)
 
 

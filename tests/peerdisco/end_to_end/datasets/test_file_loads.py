@@ -133,7 +133,7 @@ def test_a_changed_file_is_refused_or_replaces_its_rows(table, form):
         load(table, replace_changed=True, schema={"id": int}, max_failed_inputs=0.5)
     assert list_ids(table) == [3, 4, 10, 20, 30]
 
-    for nothing in (b"", gzip.compress(b"")):
+    for nothing in (b"", b"\r\n", gzip.compress(b"")):
         changed.write_bytes(nothing)
         with pytest.raises(BadInput, match=rf"a\.{form}: it is empty now"):
             load(table, replace_changed=True)
@@ -316,7 +316,7 @@ def test_a_copy_is_refused_skipped_or_loaded_as_the_user_says(table):
     receipt = load(table, "shared", same_contents="copy").receipt()
     assert receipt.copies == {os.path.abspath("shared/a.csv"): os.path.abspath("in/a.csv")}
     Path("shared/a.csv").write_text("id\n7\n")
-    with pytest.raises(BadInput, match=r"shared/a\.csv was a copy of .*/in/a\.csv"):
+    with pytest.raises(BadInput, match=r"shared/a\.csv was left out as a copy of .*/in/a\.csv"):
         load(table, "shared", same_contents="copy", replace_changed=True)
     deliver("b.csv", 1)
     load(table, same_contents="new")
@@ -376,6 +376,24 @@ def test_a_rotated_log_takes_the_place_of_its_earlier_rows(table):
     log.write_text("{")
     load(table, **options)
     assert list_ids(table) == [1, 2, 3]
+
+
+def test_an_outdated_copy_never_brings_corrected_rows_back(table):
+    original = deliver("a.csv", 1, 2)
+    load(table)
+    shutil.copy(original, "in/backup.csv")
+    load(table, same_contents="copy")
+    Path("in/a.csv.gz").write_bytes(gzip.compress(original.read_bytes()))
+    deliver("a.csv", 1, 3)
+    with pytest.raises(BadInput, match=r"a\.csv\.gz has the earlier contents of"):
+        load(table, "in/a.*", replace_changed=True)
+    os.remove("in/a.csv.gz")
+    with pytest.raises(BadInput, match=r"backup\.csv was left out as a copy"):
+        load(table, replace_changed=True, same_contents="copy")
+    deliver("other/b.csv", 1, 2, 4)
+    with pytest.raises(BadInput, match="still exists outside the source"):
+        load(table, "in/other", same_contents="copy")
+    assert list_ids(table) == [1, 2]
 
 
 def test_a_file_that_changes_before_its_rows_are_stored_is_bad(table):
