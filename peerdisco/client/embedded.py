@@ -34,7 +34,8 @@ ABOUT_ALL_TAGS = tuple(
 """These requests name no tag, but their answers would be wrong without the stored tags."""
 STOPPED = (
     "the embedded node has stopped, and has printed the reason unless it was killed. If its disk "
-    "is full, free some space, and the node will continue. Otherwise, restart this program."
+    "is full, free some space, and the node will continue. Otherwise, restart this program. "
+    "The node also stops before the handlers of `atexit` run."
 )
 
 

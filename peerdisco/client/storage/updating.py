@@ -16,6 +16,7 @@ from typing import NamedTuple
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.storage.sources import UploadSource
+from peerdisco.spec.table_changes import parse_part_path
 from peerdisco_common.backoff import Backoff
 from peerdisco_common.rest.file_names import (
     StoredFile,
@@ -107,6 +108,13 @@ class Update:
         pauses = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S)
         for _ in range(TRIES_MAX):
             plan = self._plan(files)
+            is_copy = all(parse_part_path(file.name) for file in files)
+            if plan.added and self._known.is_table and not is_copy:
+                raise BadInput(
+                    f"{self._name} is a table that jobs write, so it may have a file's rows "
+                    "without the file. Nothing was changed. Leave out --update (update=True), or "
+                    "push to another tag and load that tag with read(..., not_in=TABLE)"
+                )
             try:
                 view = self._commit(plan, replicas)
             except Refused as refusal:
@@ -235,6 +243,7 @@ class _TagContents:
     Attributes:
         blobs: The first URL of each entry.
         nameless: The URLs of the blobs without a file name.
+        is_table: Whether some files are the parts of a table.
     """
 
     def __init__(self, tag: TagView) -> None:
@@ -249,6 +258,7 @@ class _TagContents:
                 index[file.name.name].append(file)
             elif file.entries[0][0].startswith(BLOB):
                 self.nameless[file.entries[0][0]] = None
+        self.is_table = any(map(parse_part_path, self._exact))
 
     def named(self, name: str) -> list[StoredFile]:
         """Return the files with a name, including those whose names an earlier release reduced."""

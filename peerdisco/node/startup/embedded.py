@@ -35,6 +35,10 @@ DRAIN_S = 5.0
 DRAIN_POLL_S = 0.02
 COMMIT_S = 0.5
 """How long the move waits after the last task, so that its result is committed."""
+TASKS_REPEAT = (
+    "the running tasks will start again, because the embedded node restarts at the first use of a "
+    'tag. To avoid that, use any tag before you start a job, as in DDFS().exists("orders")'
+)
 NO_SCHEDULES = (
     "a schedule needs a node that keeps running, but this node stops with its program. Run "
     "`peerdisco` to start a node, or set PEERDISCO to a cluster"
@@ -128,6 +132,8 @@ class Embedded:
                 while node.runner.running() and not self._program.is_exiting:
                     await asyncio.sleep(DRAIN_POLL_S)
                     await asyncio.sleep(0 if node.runner.running() else COMMIT_S)
+        if node.runner.running() and not self._program.is_exiting:
+            _say(TASKS_REPEAT)
         return False
 
     async def _move(self) -> None:

@@ -6,7 +6,7 @@ import time
 import pytest
 from click.testing import CliRunner
 
-from peerdisco import Job, Refused, connect, from_items, read
+from peerdisco import Job, Refused, connect, from_items, read, run_program
 from peerdisco.cli.job import job as commands
 from peerdisco.client.names import owner
 from tests.whole_node import two_nodes
@@ -77,6 +77,17 @@ def test_a_rerun_needs_consent_to_replace_a_table_that_may_have_changed(run, tmp
         assert list(read("tag://prices").collect()) == [{"price": 1}]
     with pytest.raises(Refused, match="keeps no history"):
         connect().rerun(write(1, f"file://{tmp_path}/prices"))
+
+
+def test_the_rerun_of_a_program_needs_consent_to_upsert_over_newer_rows(run, tmp_path):
+    upsert = "from_items([{'id': 1}]).write('tag://keyed', mode='upsert', key='id')"
+    from_items([{"id": 1}]).write("tag://keyed")
+    (tmp_path / "load.py").write_text(f"from peerdisco import from_items\n{upsert}\n")
+    program = run_program(tmp_path / "load.py")
+    program.wait()
+    from_items([{"id": 1}]).write("tag://keyed", mode="upsert", key="id")
+    with pytest.raises(Refused, match="replace rows of tag://keyed"):
+        connect().rerun(program.name)
 
 
 def test_the_rerun_of_an_append_asks_first_and_names_its_user(run):

@@ -163,7 +163,11 @@ class RerunApi:
             with translate_storage_errors(f"the inputs of {name}"):
                 await self._storage.tags.replace(tag, inputs, owner=owner)
         except errors.NotFound as error:
-            raise _build_gone_error(name, error.detail) from error
+            reason = (
+                f"one of its inputs is gone ({error.detail}). An upsert or a load deletes its "
+                "intermediate rows when it ends, so repeat such a write from your program"
+            )
+            raise _build_gone_error(name, reason) from error
 
     async def _read_pack(self, name: str) -> bytes:
         try:

@@ -55,7 +55,10 @@ class RerunGuards:
                     writers.append((await self._jobs.archived(name)).spec or spec)
         since = (await self._jobs.status(spec.name)).submitted
         own = {writer.name[:DETAIL_CHARACTERS_MAX] for writer in writers}
-        tables = dict.fromkeys(filter(None, map(_find_replaced_table, writers)))
+        # The commit of a write that has read its table detects any conflict, unless a program
+        # reads the table again.
+        unchecked = (one for one in writers if spec.run or not _get_change(one).snapshot)
+        tables = dict.fromkeys(filter(None, map(_find_replaced_table, unchecked)))
         if any(changes := [await self._describe_change(table, own, since) for table in tables]):
             raise errors.Unconfirmed(
                 f"Running {spec.name} again would replace {'; and '.join(filter(None, changes))}."
@@ -74,10 +77,11 @@ class RerunGuards:
         return ""
 
 
-def _find_replaced_table(spec: JobSpec) -> str:
-    """Return the table whose rows a job replaces without having read them, or else "".
+def _get_change(spec: JobSpec) -> TableChange:
+    return spec.output_change or TableChange()
 
-    A write that has read its table needs no check, because its commit detects any conflict.
-    """
-    change = spec.output_change or TableChange()
-    return "" if change.mode == APPEND or change.snapshot else change.database_table or spec.output
+
+def _find_replaced_table(spec: JobSpec) -> str:
+    """Return the table whose rows a job replaces, or "" if there is none."""
+    change = _get_change(spec)
+    return "" if change.mode == APPEND else change.database_table or spec.output

@@ -79,7 +79,9 @@ def test_tables_with_partitions_or_of_text_refuse_uploads(table):
 def test_an_uploaded_file_becomes_a_part_that_later_writes_accept(table):
     table.write(OLD)
     data = encode(name=["b"], id=pa.array([2], pa.int32()))
-    table.push(data, update=True, replicas=1)
+    with pytest.raises(match="may have a file's rows without the file"):
+        table.push(data, update=True)
+    table.push(data, replicas=1)
     assert table.push(data, update=True).left_out == ["new.parquet"]
     assert table.get("files/new.parquet") == data
     with pytest.raises(match="appended or updated"):
