@@ -147,14 +147,15 @@ BACK_IMPORTS = (
 
 CLIENT_LAYERS = """
 decompression errors leaks names simulating steps table_ids target waiting warnings
-backup.reports tagging.tagnames
+backup.reports tagging.tagnames tracebacks
 
 embedded file_cache local_jobs request_parts reused_answers transport
 
 async_ddfs cluster ddfs filesystem indexes opening parallel resolve results schedules secrets
 storage tagging tokens webhook
 
-call_limits items job jobs local_files packages remembered remembered_keys submitting
+call_limits items job jobs local_files option_types packages remembered remembered_keys
+submitting
 
 backup runs scheduled_programs
 """

@@ -25,6 +25,7 @@ POSIX_NAMES = re.compile(
     re.MULTILINE,
 )
 ONLY_ON_NODES = {
+    "peerdisco/client/embedded.py": {"os.register_at_fork"},
     "peerdisco/client/simulating.py": {"socket.AF_UNIX"},
     "peerdisco/client/runs/journal.py": {"signal.SIGKILL"},
     "peerdisco/client/runs/main.py": {"os.register_at_fork"},

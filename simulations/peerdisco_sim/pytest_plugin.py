@@ -60,8 +60,9 @@ def _peerdisco_test_node(tmp_path_factory: pytest.TempPathFactory) -> tuple[Clus
 
 @pytest.fixture
 def empty_tags(
-    _peerdisco_test_node: tuple[Cluster, Path], monkeypatch: pytest.MonkeyPatch
-) -> Cluster:
+    _peerdisco_test_node: "tuple[Cluster, Path]",  # noqa: UP037
+    monkeypatch: pytest.MonkeyPatch,
+) -> "Cluster":  # noqa: UP037
     """Make the default cluster a temporary node that has no tags and no memoized results.
 
     Child processes of the test use the same node. Your own cluster and tags are never touched.

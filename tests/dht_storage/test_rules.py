@@ -125,7 +125,7 @@ def test_durability_decides_how_many_copies_are_waited_for():
 GOLDEN = [
     (
         Layout(2, (StorageNode("n", "z"),), ("n",), 3, 2, (Placement(1, (), 3),)),
-        "8a 02 81 84616e617a01627570 81616e 03 02 81 8401800300 80 00 00 8400000080",
+        "8b 02 81 84616e617a01627570 81616e 03 02 81 8401800300 80 00 00 8400000080 80",
     ),
     (
         Accept("r/x", Ballot(1, "n"), b"v", Ballot(2, "n"), True),

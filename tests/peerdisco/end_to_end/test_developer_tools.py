@@ -10,8 +10,6 @@ import pytest
 
 import peerdisco
 
-pytestmark = pytest.mark.ci
-
 MISSPELLED = """
 import datetime, peerdisco
 rows = peerdisco.from_items([1]).with_columns(day=datetime.date.today())
@@ -45,6 +43,7 @@ def test_mypy_finds_each_misspelled_option(tmp_path):
     assert re.findall(r"^<string>:(\d+): error", output, re.MULTILINE) == list("56789"), output
 
 
+@pytest.mark.ci
 def test_the_fixture_of_the_guide_gives_each_test_empty_tags(tmp_path, monkeypatch):
     guide = (Path(__file__).parents[3] / "docs/how-jobs-run.md").read_text()
     example = guide.partition("## Testing your code")[2].split("```")[1].removeprefix("py")
@@ -55,6 +54,7 @@ def test_the_fixture_of_the_guide_gives_each_test_empty_tags(tmp_path, monkeypat
     assert "3 passed" in result.stdout, result.stdout
 
 
+@pytest.mark.ci
 def test_an_inline_error_shows_only_the_frames_of_the_user(tmp_path):
     def invert(number):
         return 1 / number
