@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from peerdisco.client.tagging.tagnames import parse_tag
 from peerdisco.spec.writing.written_output import is_tag, shown
-from peerdisco_common.urls import FILE, TAG, file_path, is_foreign, split_chain
+from peerdisco_common.urls import FILE, OBJECT_STORES, TAG, file_path, is_foreign, split_chain
 
 _SCHEMES = {"s3a": "s3", "gcs": "gs", "abfs": "az", "abfss": "az"}
 """The usual scheme of each object store, by its other schemes."""
@@ -21,11 +21,14 @@ def without_secrets(url: str) -> str:
     if not is_foreign(url) or split_chain(url)[1]:
         return shown(url)
     name = _PASSWORD.sub(r"\1@", url)
+    scheme = url.partition(":")[0]
+    if scheme in OBJECT_STORES:
+        return name
     if query := name.partition("?")[2]:
         with suppress(ImportError, ValueError):  # Without its library, nobody reads the URL.
             from fsspec import get_filesystem_class
 
-            system = get_filesystem_class(url.partition(":")[0])
+            system = get_filesystem_class(scheme)
             if system._strip_protocol(url).endswith(query):  # noqa: SLF001 - It needs no connection.
                 return name
     return name.partition("?")[0]
