@@ -164,8 +164,8 @@ class RerunApi:
                 await self._storage.tags.replace(tag, inputs, owner=owner)
         except errors.NotFound as error:
             reason = (
-                f"one of its inputs is gone ({error.detail}). An upsert or a load deletes its "
-                "intermediate rows when it ends, so repeat such a write from your program"
+                f"{error.detail}. If the job was the last step of an upsert or a load, its "
+                "intermediate rows were deleted, so repeat the write from your program"
             )
             raise _build_gone_error(name, reason) from error
 
