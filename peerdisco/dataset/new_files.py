@@ -187,14 +187,15 @@ def _choose_by_contents(
     """
     suspects = {file.name: file for file in choice.list_suspects()}
     files = [*choice.unknown, *suspects.values()]
-    keys = {file.name: hash_cache.make_key(rules.table, file.name) for file in files}
+    keys = {file.name: hash_cache.make_key("contents", rules.table, file.name) for file in files}
     cache = read_recorded("recall digests", list(keys), partial(hash_cache.load, keys.values()))
     known: dict[str, Delivery] = {}
     originals = {}
     for file in files:
-        guard, contents = json.loads(cache.get(keys[file.name], b'["", ""]'))
-        originals[file.name] = choice.find_original(contents)
-        if guard == file.stamp + file.guard and (originals[file.name] or file.name in suspects):
+        guard, contents, is_copy = json.loads(cache.get(keys[file.name], b'["", "", false]'))
+        original = choice.find_original(contents)
+        originals[file.name] = original if is_copy else ""
+        if guard == file.stamp + file.guard and (original or file.name in suspects):
             known[file.name] = replace(file, contents=contents)
     unknown = [file for file in files if file.name not in known]
     # Of two equal new files, the first is loaded. That should not be an earlier copy.
@@ -203,7 +204,7 @@ def _choose_by_contents(
     chosen = choice.choose([*known.values(), *scanned])
     for file in (file for file in chosen if rules.same_contents != NEW and not file.error):
         is_stale = file.name in known and rules.replace_changed
-        if (original := originals.get(file.name)) and (is_stale or not file.replaces):
+        if (original := originals.get(file.name, "")) and (is_stale or not file.replaces):
             raise BadInput(
                 f"{file.name} was left out as a copy of {original}, and one of them has changed "
                 f"since. Remove the copy from the source. If the copy is the correction, keep it, "
@@ -216,7 +217,9 @@ def _choose_by_contents(
     names = {file.name for file in chosen}
     hash_cache.save(
         {
-            keys[file.name]: json.dumps([file.stamp + file.guard, file.contents]).encode()
+            keys[file.name]: json.dumps(
+                [file.stamp + file.guard, file.contents, file.name in choice.copies]
+            ).encode()
             for file in scanned
             if file.name not in names
         }

@@ -92,7 +92,8 @@ class Scanner:
                     with decompressed(stored, file.name, archives=True) as content:
                         *beginnings, contents = self._digest(content, sheet)
         except Exception as error:  # The errors of fsspec have no common base class.
-            return replace(file, error=without_credentials(str(error), file.location))
+            kind = "" if isinstance(error, PeerdiscoError) else f"{type(error).__name__}: "
+            return replace(file, error=without_credentials(f"{kind}{error}", file.location))
         return replace(file, contents=contents, beginnings=beginnings)
 
     def _digest(self, content: BinaryIO, sheet: str) -> Iterator[str]:

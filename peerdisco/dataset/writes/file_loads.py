@@ -295,8 +295,8 @@ class _FileMerge(Merge):
             record = read_record(table, target, added, partial(self._jobs.compute, "-check"))
             for name, versions in record.items():
                 for version in versions.difference(load.record.get(name, ())):
-                    if self._unique.get(split_version(version)[1], name) != name:
-                        raise conflict(target, f"another write has loaded {name}, a copy of a file")
+                    if (own := self._unique.get(split_version(version)[1], name)) != name:
+                        raise conflict(target, f"another write has loaded {name}, a copy of {own}")
 
     def _read_new_rows(self) -> Node:
         return read_staged(self._staged, self._schema, self._layout)

@@ -396,6 +396,42 @@ def test_an_outdated_copy_never_brings_corrected_rows_back(table):
     assert list_ids(table) == [1, 2]
 
 
+def test_a_log_that_was_touched_can_still_be_rotated(table):
+    log = deliver("log.jsonl", 1)
+    load(table)
+    os.utime(log, (0, 0))
+    for number in range(2, 5):
+        load(table, same_contents="copy")  # The cache learns of the touched file, and of copies.
+        with suppress(FileNotFoundError):
+            os.rename("in/log.1.jsonl", "in/log.2.jsonl")
+        log.rename("in/log.1.jsonl")
+        deliver("log.jsonl", number)
+        load(table, same_contents="copy")
+    assert list_ids(table) == [1, 2, 3, 4]
+
+
+def test_the_names_of_a_moved_source_can_be_updated(table):
+    deliver("a.csv", 1)
+    load(table)
+    shutil.copytree("in", "shared", copy_function=shutil.copy)
+    moved = read(table).with_columns(source_file="replace(source_file, '/in/', '/shared/')")
+    moved.write(table, mode="replace")
+    assert load(table, "shared").receipt() == Receipt()
+    Path("shared/a.csv").write_text("id\n7\n")
+    load(table, "shared", replace_changed=True)
+    assert list_ids(table) == [7]
+
+
+def test_an_error_without_a_message_still_makes_a_file_bad(table, monkeypatch):
+    def time_out(*_):
+        raise TimeoutError
+
+    deliver("a.csv", 1)
+    monkeypatch.setattr(contents, "_open", time_out)
+    with pytest.raises(BadInput, match=r"a\.csv: TimeoutError"):
+        load(table, same_contents="new")
+
+
 def test_a_file_that_changes_before_its_rows_are_stored_is_bad(table):
     growing, _ = deliver("a.csv", 1), deliver("b.csv", 2)
     rows = read("in", not_in=table)
