@@ -94,8 +94,8 @@ from datasets_parts.small_files import (
     ROWS_PER_SMALL_PART,
     compute_expected_totals,
 )
-from datasets_parts.statements import STATEMENTS
 from datasets_parts.suites import QUERY_COUNTS
+from datasets_parts.tpch_sql import STATEMENTS
 from datasets_parts.whole_queries import (
     SETUPS,
     count_sql_equal,

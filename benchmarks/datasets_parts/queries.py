@@ -1,4 +1,4 @@
-"""The 22 TPC-H queries, written with the Dataset API. `statements.py` has them in SQL."""
+"""The 22 TPC-H queries, written with the Dataset API. `tpch_sql.py` has them in SQL."""
 
 from collections.abc import Callable
 from pathlib import Path

@@ -25,7 +25,7 @@ from peerdisco.dataset.execution.head import compute_head
 from peerdisco.dataset.execution.naming import choose_name
 from peerdisco.dataset.execution.running import Run
 from peerdisco.dataset.execution.streams import KeptRows, reuse_or_collect
-from peerdisco.dataset.plan.doubts import allow_looking
+from peerdisco.dataset.plan.checks.doubts import allow_looking
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.order import check_sort_lasts
 from peerdisco.dataset.plan.python_steps import (

@@ -6,7 +6,7 @@ from functools import wraps
 from typing import NoReturn
 
 from peerdisco.client.warnings import did_you_mean
-from peerdisco.dataset.plan.hints import ALIAS
+from peerdisco.dataset.plan.checks.hints import ALIAS
 
 DATASET_HINTS = {
     "first display glimpse preview": "use show() or head()",

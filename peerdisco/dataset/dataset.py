@@ -66,7 +66,8 @@ from peerdisco.dataset.column_calls import ColumnCall, plan_columns
 from peerdisco.dataset.execution.running import Run, pin_listings
 from peerdisco.dataset.execution.skipped_files import run_on_whole_files
 from peerdisco.dataset.pivoting import Aggregates, Categories, pivot_rows, unpivot_rows
-from peerdisco.dataset.plan.doubts import allow_looking, list_undecided_outputs
+from peerdisco.dataset.plan.checks.doubts import allow_looking, list_undecided_outputs
+from peerdisco.dataset.plan.checks.text_dates import sample_times
 from peerdisco.dataset.plan.nodes import Node, is_from_csv, walk
 from peerdisco.dataset.plan.order import break_ties, plan_limit
 from peerdisco.dataset.plan.python_steps import (
@@ -90,7 +91,6 @@ from peerdisco.dataset.plan.sql_steps import (
     Step,
     precompute_random_terms,
 )
-from peerdisco.dataset.plan.text_dates import sample_times
 from peerdisco.dataset.plan.windows import plan_filter, plan_projection
 from peerdisco.dataset.results import Rows
 from peerdisco.dataset.sources.declared import Columns, declared_schema

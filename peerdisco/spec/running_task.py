@@ -13,7 +13,7 @@ from typing import Any, Protocol
 from peerdisco.spec.batch_limits import BatchLimits
 from peerdisco.spec.calls.call_limits import CallGrant, CallLimits, CallRequest
 from peerdisco.spec.inputs.findings import Findings
-from peerdisco.spec.reports.statements import OperatorReport
+from peerdisco.spec.reports.statement_reports import OperatorReport
 from peerdisco.spec.shuffle.contributions import Contributed
 
 CALL_COUNTS: ContextVar[dict[str, int] | None] = ContextVar("call_counts", default=None)

@@ -5,7 +5,8 @@ from unittest.mock import patch
 
 from peerdisco.client.jobs import inline, small_files
 from peerdisco.dataset.execution import direct_scans, planning, ways
-from peerdisco.dataset.plan import duplicates, early_aggregation, rules, semi_joins, shortcuts
+from peerdisco.dataset.plan.rules import duplicates, early_aggregation, optimizer, semi_joins
+from peerdisco.dataset.plan.stages import shortcuts
 
 
 @contextmanager
@@ -25,10 +26,10 @@ def eager_shortcuts():
 @contextmanager
 def without_pruning():
     """Turn off what skips rows for the sake of later joins, or of several consumers."""
-    others = [rule for rule in rules.RULES if rule is not rules.push_shared_filters]
+    others = [rule for rule in optimizer.RULES if rule is not optimizer.push_shared_filters]
     with (
         patch.object(planning, "add_pruning", lambda _: None),
-        patch.object(rules, "RULES", others),
+        patch.object(optimizer, "RULES", others),
     ):
         yield
 

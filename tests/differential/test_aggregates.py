@@ -6,7 +6,7 @@ duckdb = pytest.importorskip("duckdb")
 
 from peerdisco import connect, query, read  # noqa: E402 - after the skip
 from peerdisco.client.jobs import small_files  # noqa: E402
-from peerdisco.dataset.plan import rules  # noqa: E402
+from peerdisco.dataset.plan.rules import optimizer  # noqa: E402
 
 FILES = 4
 ROWS = 300
@@ -90,8 +90,10 @@ def test_totals_equal_those_of_duckdb_and_keep_the_order(check, folder, text):
 
 @pytest.mark.parametrize("is_on", [True, False])
 def test_the_rules_change_no_result_on_a_cluster(check, folder, nodes, monkeypatch, is_on):
-    removed = () if is_on else (rules.stage_aggregates, rules.broadcast_totals)
-    monkeypatch.setattr(rules, "RULES", [rule for rule in rules.RULES if rule not in removed])
+    removed = () if is_on else (optimizer.stage_aggregates, optimizer.broadcast_totals)
+    monkeypatch.setattr(
+        optimizer, "RULES", [rule for rule in optimizer.RULES if rule not in removed]
+    )
     cluster = connect(nodes[0].address)
     grouped = [f"select shop, {calls} from t group by shop order by shop" for calls in AGGREGATES]
     for text in grouped + TOTALS:

@@ -21,8 +21,8 @@ from tests.differential.dataset_columns import KINDS, aggregates
 
 PARTITIONS = ["auto", "auto", 1, 2, 3, 7, 300]
 SMALL_LIMITS = {
-    "plan.joins.BROADCAST_BYTES": 20,
-    "plan.joins.ASKED_BROADCAST_BYTES": 20,
+    "plan.stages.joins.BROADCAST_BYTES": 20,
+    "plan.stages.joins.ASKED_BROADCAST_BYTES": 20,
     "sql.engine.BATCH_ROWS": 7,
     "execution.tasks.SPOOL_FRACTION": 0,
 }

@@ -16,7 +16,11 @@ parquet = pytest.importorskip("pyarrow.parquet")
 import pyarrow as pa  # noqa: E402 - after the skips
 
 from peerdisco import read  # noqa: E402
-from peerdisco.dataset.plan import join_order, joins, rules  # noqa: E402
+from peerdisco.dataset.plan.rules import (  # noqa: E402
+    join_order,
+    optimizer,
+)
+from peerdisco.dataset.plan.stages import joins  # noqa: E402
 from tests.differential.actions import act, reported  # noqa: E402
 from tests.differential.chains import RANK, Chain  # noqa: E402
 from tests.differential.shortcuts import eager_shortcuts, without_single_task  # noqa: E402
@@ -48,11 +52,13 @@ def drawn(seed, database, folder):
 @differential(2, seed=seeds)
 def test_a_chain_is_right_without_any_one_rule(database, tmp_path_factory, seed):
     chain, link, options = drawn(seed, database, tmp_path_factory.mktemp("rules"))
-    for left_out in rules.RULES if link else ():
-        others = [rule for rule in rules.RULES if rule is not left_out]
-        action = {rules.push_down_top_k: "take", rules.simplify_counts: "count"}.get(left_out)
+    for left_out in optimizer.RULES if link else ():
+        others = [rule for rule in optimizer.RULES if rule is not left_out]
+        action = {optimizer.push_down_top_k: "take", optimizer.simplify_counts: "count"}.get(
+            left_out
+        )
         chain.program.append(f"without {left_out.__name__}")
-        with reported(chain, seed), patch.object(rules, "RULES", others):
+        with reported(chain, seed), patch.object(optimizer, "RULES", others):
             act(chain, chain.sort(link) if action else link, action or "collect", None, options)
 
 

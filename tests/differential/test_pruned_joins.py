@@ -16,7 +16,7 @@ parquet = pytest.importorskip("pyarrow.parquet")
 import pyarrow as pa  # noqa: E402 - after the skips
 
 from peerdisco import from_items, query, read  # noqa: E402
-from peerdisco.dataset.plan import rules  # noqa: E402
+from peerdisco.dataset.plan.rules import optimizer  # noqa: E402
 from tests.differential.shortcuts import eager_shortcuts, without_pruning, without_single_task  # noqa: E402
 
 FACTS = [
@@ -101,8 +101,12 @@ def test_variances_equal_those_of_one_pass(database, is_partial, tail):
     database.register("t", table)
     text = f"select {', '.join(RESULTS)}{tail}"
     dataset = query(text, t=from_items(table, tasks=7))
-    used = [rule for rule in rules.RULES if is_partial or rule is not rules.add_partial_aggregation]
-    with patch.object(rules, "RULES", used):
+    used = [
+        rule
+        for rule in optimizer.RULES
+        if is_partial or rule is not optimizer.add_partial_aggregation
+    ]
+    with patch.object(optimizer, "RULES", used):
         assert ("within each task" in dataset.explain()) == is_partial
         rows = dataset.collect(runner="inline").rows()
     found, expected = (

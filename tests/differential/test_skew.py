@@ -13,8 +13,12 @@ import numpy as np  # noqa: E402 - after the skips
 import pyarrow as pa  # noqa: E402
 
 from peerdisco import connect, query, read  # noqa: E402
-from peerdisco.dataset.plan import fragments, joins, stages  # noqa: E402
 from peerdisco.dataset.plan.join_step import Join  # noqa: E402
+from peerdisco.dataset.plan.stages import (  # noqa: E402
+    fragments,
+    joins,
+    lowering,
+)
 from peerdisco.dataset.sources import statistics  # noqa: E402
 from peerdisco.node.coordination.state import partitions  # noqa: E402
 from tests.differential.actions import act, reported  # noqa: E402
@@ -119,7 +123,7 @@ def test_joins_are_right_with_each_rule_on_and_off(check, text):
     check(text)
     check(text, partitions=3)
     for rule_off in (
-        patch.object(stages, "list_sides", lambda *_, **__: ()),
+        patch.object(lowering, "list_sides", lambda *_, **__: ()),
         patch.object(fragments, "has_frequent_key", lambda _: False),
     ):
         with rule_off:

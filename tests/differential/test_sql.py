@@ -14,7 +14,7 @@ pa = pytest.importorskip("pyarrow")
 parquet = pytest.importorskip("pyarrow.parquet")
 
 from peerdisco import from_items, read  # noqa: E402 - after the skips
-from peerdisco.dataset.plan import joins  # noqa: E402
+from peerdisco.dataset.plan.stages import joins  # noqa: E402
 from peerdisco.dataset.query.api import query  # noqa: E402
 from peerdisco.errors import BadQuery  # noqa: E402
 from tests.differential.sql_generator import Generator, make_tables  # noqa: E402

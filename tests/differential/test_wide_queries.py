@@ -10,7 +10,7 @@ pa = pytest.importorskip("pyarrow")
 parquet = pytest.importorskip("pyarrow.parquet")
 
 from peerdisco import query, read, sql  # noqa: E402 - after the skips
-from peerdisco.dataset.plan.wide_aggregates import DISTINCT_COUNTS_MIN  # noqa: E402
+from peerdisco.dataset.plan.rules.wide_aggregates import DISTINCT_COUNTS_MIN  # noqa: E402
 from peerdisco.dataset.sql.engine import REWRITTEN_DISTINCTS_MAX, Engine  # noqa: E402
 from peerdisco.dataset.sql.expressions import CACHED_MAX  # noqa: E402
 from tests.differential.two_plans import OPTIONS, by_stages, collect  # noqa: E402

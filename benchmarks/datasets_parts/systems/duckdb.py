@@ -11,8 +11,8 @@ from common_parts.clusters import PROCESSORS
 from common_parts.session import Work
 from datasets_parts.data import cells, count_and_flatten
 from datasets_parts.events import CHECKS, WINDOWS
-from datasets_parts.statements import STATEMENTS
 from datasets_parts.suites import break_ties, read_saved_queries
+from datasets_parts.tpch_sql import STATEMENTS
 
 
 @contextmanager

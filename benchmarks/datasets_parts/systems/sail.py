@@ -13,8 +13,8 @@ from typing import Any
 
 from common_parts.session import Work
 from datasets_parts.data import cells
-from datasets_parts.statements import STATEMENTS
 from datasets_parts.suites import find_tables, read_saved_queries
+from datasets_parts.tpch_sql import STATEMENTS
 from pysail.spark import SparkConnectServer
 from pyspark.sql import SparkSession
 

@@ -8,7 +8,7 @@ from tempfile import TemporaryDirectory
 from common_parts.clusters import PROCESSORS, spark_cluster
 from common_parts.session import Work
 from datasets_parts.data import TABLES, TIMED, cells
-from datasets_parts.statements import STATEMENTS
+from datasets_parts.tpch_sql import STATEMENTS
 from pyspark.sql import SparkSession
 
 PARTITIONS = str(3 * PROCESSORS)

@@ -11,7 +11,7 @@ from peerdisco.client.jobs.side_results import findings_of, values_of_job
 from peerdisco.client.results import ResultUrls
 from peerdisco.dataset.execution.inference import Bindings
 from peerdisco.dataset.plan.python_steps import Read
-from peerdisco.dataset.plan.stages import PhysicalPlan
+from peerdisco.dataset.plan.stages.lowering import PhysicalPlan
 from peerdisco.dataset.results import KEPT_BYTES_MAX, Rows, StoredTables
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.source import Source, StoredRows

@@ -26,8 +26,8 @@ from peerdisco.dataset.execution.job_arguments import JobArguments, Label
 from peerdisco.dataset.execution.planning import Choices, Draft
 from peerdisco.dataset.execution.signal_errors import preserved_signal_errors
 from peerdisco.dataset.plan.binding import build_node
-from peerdisco.dataset.plan.shortcuts import as_single_task
-from peerdisco.dataset.plan.stages import PhysicalPlan
+from peerdisco.dataset.plan.stages.lowering import PhysicalPlan
+from peerdisco.dataset.plan.stages.shortcuts import as_single_task
 from peerdisco.errors import PeerdiscoError
 from peerdisco.spec.running_task import RUNNING
 from peerdisco_common.terminal import for_stream

@@ -14,16 +14,20 @@ from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.statement_tasks import StatementProcess
 from peerdisco.dataset.execution.tasks import Process
 from peerdisco.dataset.execution.text_inputs import find_text_inputs
-from peerdisco.dataset.plan.describing import Description, shorten
 from peerdisco.dataset.plan.dividing import Divide
 from peerdisco.dataset.plan.exchanges import Exchange, Sharing
 from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
-from peerdisco.dataset.plan.parallel import GATHERED_BYTES, GPU_TASK_BATCHES, choose_group_length
 from peerdisco.dataset.plan.programs import NO_ROWS
 from peerdisco.dataset.plan.python_steps import Function, Read, RowFunction
 from peerdisco.dataset.plan.query_root import list_query_texts
 from peerdisco.dataset.plan.sql_steps import Group
-from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
+from peerdisco.dataset.plan.stages.describing import Description, shorten
+from peerdisco.dataset.plan.stages.lowering import PhysicalPlan, Stage
+from peerdisco.dataset.plan.stages.parallel import (
+    GATHERED_BYTES,
+    GPU_TASK_BATCHES,
+    choose_group_length,
+)
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.tables.schemas import lowercase_names

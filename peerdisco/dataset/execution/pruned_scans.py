@@ -2,8 +2,8 @@
 
 The task reads either nothing, or only the row groups that may contain the join's keys.
 
-`plan/pruning.py` chooses the scans. The small side's rows are part of a task's cache key, like all
-contributions, so a pruned output is reused only for the same keys.
+`plan/stages/pruning.py` chooses the scans. The small side's rows are part of a task's cache key,
+like all contributions, so a pruned output is reused only for the same keys.
 """
 
 from collections.abc import Callable, Iterable, Sequence

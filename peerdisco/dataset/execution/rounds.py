@@ -1,4 +1,4 @@
-"""Execution of several stages in one task. `plan/shortcuts.py` explains when this happens."""
+"""Execution of several stages in one task. `plan/stages/shortcuts.py` explains when it applies."""
 
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -15,9 +15,9 @@ from peerdisco.dataflow.texts.decoding import origin_of
 from peerdisco.dataset.execution.dividing import ArrivedPlaces, add_places, add_places_in_file
 from peerdisco.dataset.execution.source_files import SourceFiles
 from peerdisco.dataset.plan.dividing import Divide
-from peerdisco.dataset.plan.parallel import get_parallel
 from peerdisco.dataset.plan.programs import Operator
 from peerdisco.dataset.plan.python_steps import BatchFunction, ColumnFunction, Read, RowFunction
+from peerdisco.dataset.plan.stages.parallel import get_parallel
 from peerdisco.dataset.tables.rows import iter_rows
 from peerdisco.functions.bad_records import are_allowed
 from peerdisco.functions.task import Task

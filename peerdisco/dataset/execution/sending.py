@@ -27,8 +27,8 @@ from peerdisco.dataset.execution.small_sides import (
     is_broadcast,
 )
 from peerdisco.dataset.execution.spool import Spools
-from peerdisco.dataset.execution.totals import publish_parts
 from peerdisco.dataset.execution.transfers import write_behind
+from peerdisco.dataset.execution.window_totals import publish_parts
 from peerdisco.dataset.plan.dividing import Divide
 from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, Ranges, SmallSide
 from peerdisco.dataset.plan.programs import Program

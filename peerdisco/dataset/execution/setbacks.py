@@ -24,7 +24,7 @@ from peerdisco.dataset.execution.ways import (
     Choice,
     Way,
 )
-from peerdisco.dataset.plan.describing import FIRST_STAGE
+from peerdisco.dataset.plan.stages.describing import FIRST_STAGE
 from peerdisco.errors import PeerdiscoError
 from peerdisco.spec.messages.task_messages import ErrorKind
 from peerdisco.spec.writing.written_output import is_folder

@@ -30,7 +30,7 @@ from peerdisco.dataset.sql.profiles import Scanned, list_operators
 from peerdisco.dataset.tables.schemas import empty_table
 from peerdisco.errors import BadQuery, PeerdiscoError
 from peerdisco.functions.findings import findings
-from peerdisco.spec.reports.statements import GIVES_UP, LACKS_MEMORY, THREADS
+from peerdisco.spec.reports.statement_reports import GIVES_UP, LACKS_MEMORY, THREADS
 from peerdisco.spec.running_task import RUNNING
 from peerdisco.worker.failure import blame_shortage
 from peerdisco_common.plural import plural

@@ -18,9 +18,9 @@ from peerdisco.dataset.plan.dividing import Divide
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
 from peerdisco.dataset.plan.python_steps import Function, Read, Tabulate
-from peerdisco.dataset.plan.shortcuts import find_limited_reads
 from peerdisco.dataset.plan.sql_steps import Filter, SqlStep
-from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
+from peerdisco.dataset.plan.stages.lowering import PhysicalPlan, Stage
+from peerdisco.dataset.plan.stages.shortcuts import find_limited_reads
 from peerdisco.dataset.plan.stateful import find_unsplittable_nodes
 from peerdisco.spec import amounts
 from peerdisco.spec.amounts import BadOption

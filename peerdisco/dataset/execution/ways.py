@@ -14,10 +14,10 @@ from peerdisco.dataset.execution.facts import QueryFacts
 from peerdisco.dataset.execution.planning import Draft
 from peerdisco.dataset.execution.statement_planning import StatementDraft
 from peerdisco.dataset.plan.partitions import Partition
-from peerdisco.dataset.plan.row_growth import find_multiplying_step
-from peerdisco.dataset.plan.shortcuts import as_single_task
-from peerdisco.dataset.plan.stages import PhysicalPlan
-from peerdisco.dataset.plan.statement_steps import Obstacle, find_unlisted
+from peerdisco.dataset.plan.stages.lowering import PhysicalPlan
+from peerdisco.dataset.plan.stages.row_growth import find_multiplying_step
+from peerdisco.dataset.plan.stages.shortcuts import as_single_task
+from peerdisco.dataset.plan.stages.statement_steps import Obstacle, find_unlisted
 from peerdisco.spec.messages.stage_messages import Grouping
 from peerdisco_common.units import format_size
 

@@ -15,13 +15,13 @@ from duckdb.sqltypes import DuckDBPyType
 
 from peerdisco.dataflow.columns.json_types import JSON
 from peerdisco.dataflow.columns.nesting import types_within
-from peerdisco.dataset.plan.doubts import check_doubts
-from peerdisco.dataset.plan.exchanges import Exchange
-from peerdisco.dataset.plan.hints import (
+from peerdisco.dataset.plan.checks.doubts import check_doubts
+from peerdisco.dataset.plan.checks.hints import (
     about_column_types,
     about_dates_in_strings,
     about_missing_column,
 )
+from peerdisco.dataset.plan.exchanges import Exchange
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, is_idle_load, walk
 from peerdisco.dataset.plan.python_steps import ColumnFunction, Limit, Read, Settle, Tabulate

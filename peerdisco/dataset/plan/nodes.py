@@ -1,7 +1,7 @@
 """The logical plan of a query: a graph of `Node` objects, each a step with its inputs.
 
 Plans are immutable, so optimizer rules return new plans. A node with several consumers is *shared*,
-and is computed only once. `binding.py` computes schemas, and `rules.py` optimizes plans.
+and is computed only once. `binding.py` computes schemas, and `rules/` optimizes plans.
 """
 
 from collections.abc import Callable, Mapping

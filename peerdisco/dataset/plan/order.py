@@ -10,7 +10,6 @@ from dataclasses import replace
 
 from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
-from peerdisco.dataset.plan.parallel import get_parallel
 from peerdisco.dataset.plan.python_steps import Function, Limit, Settle, Tabulate
 from peerdisco.dataset.plan.reshaping import Drop, Rename
 from peerdisco.dataset.plan.sql_steps import (
@@ -26,6 +25,7 @@ from peerdisco.dataset.plan.sql_steps import (
     Ties,
     Window,
 )
+from peerdisco.dataset.plan.stages.parallel import get_parallel
 from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.errors import BadQuery
 

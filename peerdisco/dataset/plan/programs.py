@@ -1,6 +1,6 @@
 """The part of a physical plan that is sent to tasks.
 
-`stages.py` builds these objects, and `execution/tasks.py` runs them.
+`stages/lowering.py` builds these objects, and `execution/tasks.py` runs them.
 """
 
 from collections.abc import Container, Iterable, Mapping, Sequence

@@ -32,7 +32,7 @@ from peerdisco.dataset.plan.sql_steps import (
     substitute_inputs,
 )
 from peerdisco.dataset.plan.staged_aggregates import plan_staged_aggregate
-from peerdisco.dataset.plan.statement_steps import (
+from peerdisco.dataset.plan.stages.statement_steps import (
     AVERAGES,
     Obstacle,
     check_types,

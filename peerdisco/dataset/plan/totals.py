@@ -2,7 +2,8 @@
 
 Each task passes its rows on, and publishes its partial aggregates. Each task of the next stage
 merges those aggregates, and appends the totals to its rows, which so keep their order.
-`execution/totals.py` does both. A task that runs several stages has all rows, and runs the window.
+`execution/window_totals.py` does both. A task that runs several stages has all rows, and runs the
+window.
 
 Job packs name this module, which keeps them off nodes that cannot run its steps.
 """

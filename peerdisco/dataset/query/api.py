@@ -12,14 +12,18 @@ from peerdisco.client.tracebacks import with_short_traceback
 from peerdisco.dataset.building import STEPS_MAX
 from peerdisco.dataset.creating import from_items
 from peerdisco.dataset.dataset import Dataset
-from peerdisco.dataset.plan.doubts import check_doubts, list_undecided_outputs, without_doubts
+from peerdisco.dataset.plan.checks.doubts import (
+    check_doubts,
+    list_undecided_outputs,
+    without_doubts,
+)
 from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.plan.query_root import mark_query
 from peerdisco.dataset.planner_bugs import reporting_planner_bugs
 from peerdisco.dataset.query.catalog import Catalog, is_frame, may_be_table
 from peerdisco.dataset.query.grammar import refuse
+from peerdisco.dataset.query.parsing import SPLIT_IT, TOO_DEEP, ResultColumn
 from peerdisco.dataset.query.script import Answer, Script, parse_script
-from peerdisco.dataset.query.statements import SPLIT_IT, TOO_DEEP, ResultColumn
 from peerdisco.dataset.query.summaries import build_summary
 from peerdisco.dataset.query.tables import bind_script
 from peerdisco.dataset.query.translation import translate

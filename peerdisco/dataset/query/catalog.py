@@ -22,8 +22,8 @@ from peerdisco.dataset.plan.python_steps import Function
 from peerdisco.dataset.query.file_functions import call_file_function
 from peerdisco.dataset.query.folder_columns import expand_home, list_folder_columns
 from peerdisco.dataset.query.grammar import NAME_PARTS_MAX, refuse
+from peerdisco.dataset.query.parsing import Name
 from peerdisco.dataset.query.script import Script, lowercase
-from peerdisco.dataset.query.statements import Name
 from peerdisco.dataset.results import Rows
 from peerdisco.dataset.sources.deliveries import COLUMNS
 from peerdisco.dataset.sql.expressions import Tree, tree_to_sql

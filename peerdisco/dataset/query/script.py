@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 from peerdisco.dataset.planner_bugs import reporting_planner_bugs
 from peerdisco.dataset.query.grammar import refuse
-from peerdisco.dataset.query.statements import (
+from peerdisco.dataset.query.parsing import (
     Name,
     Statement,
     ViewDefinition,

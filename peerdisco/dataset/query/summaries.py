@@ -6,7 +6,7 @@ DuckDB estimates the quartiles, in a way that depends on the order of the rows. 
 import re
 from collections.abc import Collection, Sequence
 
-from peerdisco.dataset.query.statements import (
+from peerdisco.dataset.query.parsing import (
     ResultColumn,
     Statement,
     parse_statement,

@@ -12,8 +12,8 @@ from functools import partial
 from typing import Any, NoReturn
 
 from peerdisco.dataset.plan.binding import fit_valueless_columns
-from peerdisco.dataset.plan.doubts import check_doubts
-from peerdisco.dataset.plan.hints import about_column_types
+from peerdisco.dataset.plan.checks.doubts import check_doubts
+from peerdisco.dataset.plan.checks.hints import about_column_types
 from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.query.catalog import Catalog, Location
@@ -24,8 +24,7 @@ from peerdisco.dataset.query.folder_columns import (
     list_mentioned_names,
 )
 from peerdisco.dataset.query.grammar import file_format, refuse, table_path, walk_syntax
-from peerdisco.dataset.query.script import Script, lowercase, without_default_schema
-from peerdisco.dataset.query.statements import (
+from peerdisco.dataset.query.parsing import (
     Name,
     Namespace,
     ResultColumn,
@@ -35,6 +34,7 @@ from peerdisco.dataset.query.statements import (
     parse_statement,
     query_to_sql,
 )
+from peerdisco.dataset.query.script import Script, lowercase, without_default_schema
 from peerdisco.dataset.sql.bare_names import check_names_are_quoted
 from peerdisco.dataset.sql.engine import quoted
 from peerdisco.dataset.sql.expressions import Tree, tree_to_sql

@@ -13,12 +13,12 @@ from peerdisco.dataset.query.catalog import single_row_table
 from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.names import Names, number_duplicates
 from peerdisco.dataset.query.observers import Observers
+from peerdisco.dataset.query.parsing import Name, ResultColumn
 from peerdisco.dataset.query.planning.nodes import arrow_type
 from peerdisco.dataset.query.planning.planner import Planner
 from peerdisco.dataset.query.planning.steps import StepBuilder
 from peerdisco.dataset.query.relations import Columns, Scan
 from peerdisco.dataset.query.row_order import sort_result
-from peerdisco.dataset.query.statements import Name, ResultColumn
 from peerdisco.dataset.query.tables import Tables
 from peerdisco.dataset.query.trees import reference
 from peerdisco.dataset.sql.clock import query_time

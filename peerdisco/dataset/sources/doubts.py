@@ -1,4 +1,4 @@
-"""Describes the undecided columns of a source. `plan/doubts.py` refuses the affected queries."""
+"""Describes the undecided columns of a source. `plan/checks/doubts.py` refuses queries on them."""
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from peerdisco.spec.reports.statements import OPERATORS_MAX, OperatorReport, Operators
+from peerdisco.spec.reports.statement_reports import OPERATORS_MAX, OperatorReport, Operators
 from peerdisco.spec.reports.timing import MICROSECONDS
 
 _PASSING = ("PROJECTION", "RESULT_COLLECTOR")

@@ -11,7 +11,7 @@ from operator import attrgetter
 import pyarrow as pa
 
 from peerdisco.dataset.plan.binding import retype
-from peerdisco.dataset.plan.doubts import list_possible_columns, trace_needs
+from peerdisco.dataset.plan.checks.doubts import list_possible_columns, trace_needs
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, is_from_csv, walk
 from peerdisco.dataset.plan.python_steps import Limit, Read, Union

@@ -59,7 +59,7 @@ from peerdisco.node.api.storage.table_uploads import TableAwareTags
 from peerdisco.node.api.storage.tag_routes import TagRoutes
 from peerdisco.node.api.storage.upkeep import StorageApi
 from peerdisco.node.coordination import Coordination
-from peerdisco.node.coordination.retention import Retention
+from peerdisco.node.coordination.cleanup.retention import Retention
 from peerdisco.node.joining.identity import Identity
 from peerdisco.node.joining.layout_group import LayoutGroup
 from peerdisco.node.notifications.notifier import Notifier

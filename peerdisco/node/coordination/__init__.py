@@ -8,6 +8,7 @@ There is no master node. Each job has its own small Raft group, whose leader is 
 - `state/` is the state machine that a group replicates.
 - `scheduling/` makes the coordinator's decisions. Its `core.py` explains the protocol.
 - `agent/` requests tasks from the coordinators, and runs them on this node.
+- `cleanup/` removes what ended jobs leave behind.
 """
 
 from importlib import import_module

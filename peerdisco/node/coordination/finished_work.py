@@ -5,7 +5,7 @@ blobs, which these tags protect from garbage collection. Intermediate outputs st
 as segments of the job that produced them. That job's record lists the tags as its *keepers*, and
 nodes keep its segments while any keeper exists and has not expired (`agent/leftovers.py`). In the
 same way, keepers can make a purge leave a job's files in its output directory
-(`output_folders.py`).
+(`cleanup/output_folders.py`).
 """
 
 import msgspec

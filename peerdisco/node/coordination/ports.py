@@ -60,6 +60,6 @@ class Ports:
     admit: Callable[[JobSpec], Awaitable[None]] | None = None
     """A hook that runs before a new job is accepted. Raises MissingSecret."""
     end_run: Callable[[str, JobPhase], Awaitable[None]] | None = None
-    """Cleans up after a run has ended, and does nothing for other jobs. See `runs.py`."""
+    """Cleans up after a run has ended, and does nothing for other jobs. See `cleanup/runs.py`."""
     is_recovering: Callable[[], bool] = bool
     """Returns True while `peerdisco recover` may be about to continue the jobs that seem lost."""

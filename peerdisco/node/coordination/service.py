@@ -4,13 +4,13 @@ import asyncio
 from functools import partial
 
 from peerdisco.node.coordination.agent.agent import Agent
+from peerdisco.node.coordination.cleanup.runs import end_run
 from peerdisco.node.coordination.details.reader import DetailReader
 from peerdisco.node.coordination.item_jobs import ItemJobs
 from peerdisco.node.coordination.job_groups import JobGroups
 from peerdisco.node.coordination.jobs import Jobs
 from peerdisco.node.coordination.outputs import OutputReader
 from peerdisco.node.coordination.ports import Ports
-from peerdisco.node.coordination.runs import end_run
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 
 

@@ -25,7 +25,7 @@ from peerdisco.machine import MemoryLevel
 from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.pool import PooledWorker, WorkerPool
 from peerdisco.spec.messages.task_messages import Assignment, ErrorKind, TaskError
-from peerdisco.spec.reports.statements import GIVES_UP, LACKS_MEMORY
+from peerdisco.spec.reports.statement_reports import GIVES_UP, LACKS_MEMORY
 from peerdisco_common.units import format_size
 
 logger = logging.getLogger(__name__)

@@ -27,6 +27,7 @@ import msgspec
 from peerdisco.machine import Machine, OnProgress, Prepared
 from peerdisco.messages import LOGGED_BYTES_MAX, Capacity, Environment, Input, JobSpec, Library
 from peerdisco.node.peers import Peers
+from peerdisco.node.runner.byte_counts import ByteTotals
 from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.crashes import CRASHES_MAX, trace_crash
 from peerdisco.node.runner.discarding import Discarder
@@ -61,7 +62,6 @@ from peerdisco.node.runner.spool import Spool, SpoolFull
 from peerdisco.node.runner.stacks import WITHOUT_STACK, format_stacks
 from peerdisco.node.runner.staging import GONE, Stager, Staging, Unreadable, why_unreadable
 from peerdisco.node.runner.stamps import SIDE_RESULTS_MAX, Dependencies, hash_of
-from peerdisco.node.runner.totals import ByteTotals
 from peerdisco.spec.calls.call_limits import CallRequest, CallResponse
 from peerdisco.spec.calls.call_marks import MarkedCall
 from peerdisco.spec.disk_space import says_no_space

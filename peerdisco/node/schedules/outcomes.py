@@ -9,10 +9,10 @@ from itertools import accumulate
 
 from peerdisco.errors import BadQuery
 from peerdisco.node.coordination.catalog.job_records import JobRecords
+from peerdisco.node.coordination.cleanup.runs import has_program_succeeded
 from peerdisco.node.coordination.errors import NoSuchJob
 from peerdisco.node.coordination.jobs import Jobs
 from peerdisco.node.coordination.ports import Ports
-from peerdisco.node.coordination.runs import has_program_succeeded
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.record_messages import RecordState
 from peerdisco.node.coordination.state.status_messages import ArchivedJob, JobStatus

@@ -17,7 +17,7 @@ from peerdisco.spec.messages.bundle_messages import Bundled
 from peerdisco.spec.messages.stage_messages import StatementSpec
 from peerdisco.spec.reports.counters import Counters
 from peerdisco.spec.reports.error_groups import ErrorGroup
-from peerdisco.spec.reports.statements import Operators
+from peerdisco.spec.reports.statement_reports import Operators
 from peerdisco.spec.reports.timing import Timing
 from peerdisco.spec.shuffle.contributions import Contributed
 from peerdisco.spec.shuffle.sides import Side

@@ -9,8 +9,8 @@ Usually, one task reads several whole partitions. If a partition is too large, s
 read a `Share` of one side's pieces, and all of the other side. Piece 0 always goes to the first of
 these tasks. A partitioned write works in the same way, with only one side.
 
-`dataset/plan/skew.py` declares the sides, `dataflow/columns/pieces.py` writes the pieces, and
-`node/coordination/state/divided_sides.py` chooses the shares.
+`dataset/plan/stages/skew.py` declares the sides, `dataflow/columns/pieces.py` writes the pieces,
+and `node/coordination/state/divided_sides.py` chooses the shares.
 """
 
 import enum

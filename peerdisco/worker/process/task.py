@@ -37,7 +37,7 @@ from peerdisco.program.per_process import Objects
 from peerdisco.security.private_dirs import make_private
 from peerdisco.spec.calls.call_limits import CallGrant, CallRequest, CallResponse
 from peerdisco.spec.reports.masking import Mask
-from peerdisco.spec.reports.statements import PERCENT
+from peerdisco.spec.reports.statement_reports import PERCENT
 from peerdisco.spec.reports.timing import Phase
 from peerdisco.spec.reports.warning_texts import NOT_ENFORCED
 from peerdisco.spec.running_task import RUNNING

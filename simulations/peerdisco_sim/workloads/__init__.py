@@ -50,6 +50,7 @@ from peerdisco_sim.workloads.churn import ChurnWork, UpgradeWork
 from peerdisco_sim.workloads.crowd import CrowdWork
 from peerdisco_sim.workloads.dirty import DirtyWork
 from peerdisco_sim.workloads.duties import DutiesWork
+from peerdisco_sim.workloads.granted_slots import StatementsWork
 from peerdisco_sim.workloads.holds import HoldsWork
 from peerdisco_sim.workloads.intruder import IntruderWork
 from peerdisco_sim.workloads.items import ExecutorWork, MapWork
@@ -67,7 +68,6 @@ from peerdisco_sim.workloads.scans import ScansWork
 from peerdisco_sim.workloads.scattering import scattered
 from peerdisco_sim.workloads.schedules import SchedulesWork
 from peerdisco_sim.workloads.sharing import SharingWork
-from peerdisco_sim.workloads.statements import StatementsWork
 from peerdisco_sim.workloads.tags import TagsWork
 from peerdisco_sim.workloads.tombstones import TombstonesWork
 from peerdisco_sim.workloads.total_order import total_order

@@ -20,10 +20,10 @@ from peerdisco.node.coordination import JobPhase, ListedJob
 from peerdisco.node.coordination.catalog.archive import Archive
 from peerdisco.node.coordination.catalog.job_records import JobRecords
 from peerdisco.node.coordination.catalog.listing import Listing
-from peerdisco.node.coordination.retention import Limits, expired
+from peerdisco.node.coordination.cleanup.retention import Limits, expired
+from peerdisco.node.coordination.cleanup.stray_uploads import StrayUploads
 from peerdisco.node.coordination.state.record_messages import JobRecord, RecordState
 from peerdisco.node.coordination.state.status_messages import JobSummaries
-from peerdisco.node.coordination.stray_uploads import StrayUploads
 from peerdisco.node.status.facts import CLOCK_KEY, NodeClock
 from peerdisco_common.codec import encode
 from peerdisco_common.urls import JOB_TAG

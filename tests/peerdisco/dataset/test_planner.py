@@ -11,9 +11,10 @@ import pyarrow as pa
 from pyarrow import parquet
 
 from peerdisco import from_items, increment_counter, read, sql
-from peerdisco.dataset.plan import binding, joins
+from peerdisco.dataset.plan import binding
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import walk
+from peerdisco.dataset.plan.stages import joins
 
 HERE = {"runner": "inline"}
 

@@ -14,7 +14,7 @@ from pyarrow import parquet  # noqa: E402
 from peerdisco import BadQuery, from_items, query, read  # noqa: E402
 from peerdisco.dataflow.errors import BadRow  # noqa: E402
 from peerdisco.dataset.execution import direct_scans, row_counts, small_sides, ways  # noqa: E402
-from peerdisco.dataset.plan import joins  # noqa: E402
+from peerdisco.dataset.plan.stages import joins  # noqa: E402
 from peerdisco.dataset.tables import join_keys  # noqa: E402
 from peerdisco.spec.inputs.pruning import find_mark  # noqa: E402
 from tests.differential.shortcuts import eager_shortcuts, without_pruning, without_single_task  # noqa: E402

@@ -19,7 +19,11 @@ from peerdisco.dataset.plan.nodes import walk  # noqa: E402
 from peerdisco.dataset.plan.python_steps import Read  # noqa: E402
 from peerdisco.dataset.plan.sql_steps import Aggregate, Distinct, Filter  # noqa: E402
 from peerdisco.dataset.plan.windows import Numbering  # noqa: E402
-from peerdisco.dataset.query import aggregates, grammar, statements  # noqa: E402
+from peerdisco.dataset.query import (  # noqa: E402
+    aggregates,
+    grammar,
+    parsing,
+)
 from peerdisco.dataset.sources.csv import source as csv_source  # noqa: E402
 from peerdisco.dataset.sql.expressions import function_names  # noqa: E402
 from tests.differential.sql_generator import make_tables  # noqa: E402
@@ -219,7 +223,7 @@ def test_a_query_with_too_many_steps_is_refused(tables):
 
 @pytest.mark.ci
 def test_an_unknown_field_is_refused_in_every_part_of_the_tree():
-    statement = statements.parse_statement(
+    statement = parsing.parse_statement(
         "with w as (values (1)) select distinct * rename (a as b), sum(a::int) over (order by a) "
         "from w join range(3) on case when a in (from w) then $p end union from w limit 1"
     ).tree
@@ -237,7 +241,7 @@ def test_binding_cannot_open_files(tmp_path):
     (tmp_path / "a.csv").write_text("n\n1\n")
     text = f"from '{tmp_path}/a.csv'"
     with pytest.raises(BadQuery, match="disabled"):
-        statements.bind_statement(statements.parse_statement(text), {}, statements.Namespace({}))
+        parsing.bind_statement(parsing.parse_statement(text), {}, parsing.Namespace({}))
 
 
 def test_the_values_of_aggregates_without_rows_are_known():
@@ -487,7 +491,7 @@ def test_a_rollup_starts_from_the_finest_groups(tables):
 
 PRINT_PLANS = """
 from peerdisco import from_items, query
-from peerdisco.dataset.plan.nodes import walk
+from peerdisco.dataset.plan.nodes import walk  # noqa: E402
 from tests.differential.sql_generator import Generator, make_tables
 
 tables = {name: from_items(table) for name, table in make_tables(1).items()}

@@ -11,7 +11,7 @@ from pyarrow import parquet
 
 from peerdisco import from_items, read
 from peerdisco.dataset.execution import rounds
-from peerdisco.dataset.plan import joins
+from peerdisco.dataset.plan.stages import joins
 from peerdisco.messages import FileGroups, Input, Split
 from peerdisco.spec.inputs.file_groups import group_files
 from tests.differential.shortcuts import eager_shortcuts, without_single_task

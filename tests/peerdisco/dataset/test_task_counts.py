@@ -14,7 +14,7 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.dataflow.columns.small_tables import decode_together
 from peerdisco.dataflow.columns.stored import encode_table
 from peerdisco.dataflow.record_stream import TABLES_MAGIC, end_mark, read_frames
-from peerdisco.dataset.plan import growing_joins
+from peerdisco.dataset.plan.rules import growing_joins
 from peerdisco.node.coordination.state import partitions
 
 pytestmark = pytest.mark.ci

@@ -11,6 +11,7 @@ from peerdisco.dataset.query.analysis.scopes import Context, Field, Result, Scop
 from peerdisco.dataset.query.conditions import equated_sides, partition, split_condition
 from peerdisco.dataset.query.grammar import refuse, table_path
 from peerdisco.dataset.query.names import number_duplicates
+from peerdisco.dataset.query.parsing import Name
 from peerdisco.dataset.query.relations import (
     AsofJoin,
     DirectedJoin,
@@ -25,7 +26,6 @@ from peerdisco.dataset.query.relations import (
     subqueries_in,
 )
 from peerdisco.dataset.query.row_order import extend_or_unnest, row_order
-from peerdisco.dataset.query.statements import Name
 from peerdisco.dataset.query.trees import call, function_of, template
 from peerdisco.dataset.sql.expressions import Tree
 from peerdisco.dataset.tables.schemas import lowercase_names, visible_names

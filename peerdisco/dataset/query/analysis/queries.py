@@ -9,9 +9,9 @@ from peerdisco.dataset.query.analysis.scopes import Context, Field, Result
 from peerdisco.dataset.query.analysis.select import analyze_select
 from peerdisco.dataset.query.analysis.set_operations import analyze_set_operation
 from peerdisco.dataset.query.grammar import table_mentions
+from peerdisco.dataset.query.parsing import ViewDefinition
 from peerdisco.dataset.query.relations import AMBIGUOUS, Columns, Extension, View
 from peerdisco.dataset.query.row_order import row_order
-from peerdisco.dataset.query.statements import ViewDefinition
 from peerdisco.dataset.sql.expressions import Tree
 
 

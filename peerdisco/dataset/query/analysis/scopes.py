@@ -10,8 +10,8 @@ from typing import NamedTuple
 from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.names import Names
+from peerdisco.dataset.query.parsing import Name
 from peerdisco.dataset.query.relations import Relation, Scan
-from peerdisco.dataset.query.statements import Name
 from peerdisco.dataset.sql.expressions import Sql, Tree
 
 

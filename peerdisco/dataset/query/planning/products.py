@@ -1,7 +1,7 @@
 """Planning of filters and inner joins: where each condition goes, and a first join order.
 
-This order only avoids cross joins. `plan/join_order.py` improves it when sizes are known, so the
-joins are left adjacent, and conditions that are not keys are applied after them. So are the
+This order only avoids cross joins. `plan/rules/join_order.py` improves it when sizes are known, so
+the joins are left adjacent, and conditions that are not keys are applied after them. So are the
 conditions that can fail (see `guards.py`).
 """
 

@@ -29,6 +29,7 @@ from peerdisco.dataset.plan.windows import add_window_steps
 from peerdisco.dataset.query.conditions import AND, combine
 from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.names import Names
+from peerdisco.dataset.query.parsing import with_sql_durations
 from peerdisco.dataset.query.planning.intervals import (
     check_interval_uses,
     has_durations,
@@ -37,7 +38,6 @@ from peerdisco.dataset.query.planning.intervals import (
 )
 from peerdisco.dataset.query.planning.nodes import add_step, arrow_type, may_widen
 from peerdisco.dataset.query.relations import Scan, SortKey
-from peerdisco.dataset.query.statements import with_sql_durations
 from peerdisco.dataset.query.trees import call, column_name, reference, substitute, template
 from peerdisco.dataset.sql.engine import planning_engine
 from peerdisco.dataset.sql.expressions import (

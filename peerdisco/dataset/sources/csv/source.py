@@ -5,7 +5,7 @@ The other modules of this package divide the work as follows:
 - `texts.py` splits a file into rows of strings.
 - `spellings.py` and `columns.py` parse the strings as typed values.
 - `types.py` infers the types, and `ambiguity.py` finds the undecided columns.
-- `totals.py` recognizes a total among the rows.
+- `total_rows.py` recognizes a total among the rows.
 - `tables.py` combines these parts into the reader that tasks run.
 
 *Exact CSV* is the dialect that peerdisco writes, in which quotes mark a value as a string.
@@ -51,7 +51,7 @@ from peerdisco.dataset.sources.csv.spellings import (
 )
 from peerdisco.dataset.sources.csv.tables import csv_tables
 from peerdisco.dataset.sources.csv.texts import UNNAMED, BlockParser, build_header, number_columns
-from peerdisco.dataset.sources.csv.totals import TAIL_BYTES, check_last_lines, check_totals
+from peerdisco.dataset.sources.csv.total_rows import TAIL_BYTES, check_last_lines, check_totals
 from peerdisco.dataset.sources.csv.types import ColumnSample, Guess, infer_columns
 from peerdisco.dataset.sources.declared import (
     Columns,

@@ -22,7 +22,7 @@ from peerdisco.dataset.sources.csv.extent import Extent
 from peerdisco.dataset.sources.csv.nulls import NullValues
 from peerdisco.dataset.sources.csv.spellings import INTEGER, TEXT, InvalidIndexes
 from peerdisco.dataset.sources.csv.texts import BadRecord, Block, BlockParser, Header, build_header
-from peerdisco.dataset.sources.csv.totals import check_last_lines
+from peerdisco.dataset.sources.csv.total_rows import check_last_lines
 from peerdisco.dataset.sources.csv.types import Guess, TypeInference
 from peerdisco.dataset.sources.doubts import describe_doubts
 from peerdisco.dataset.tables.schemas import FILLER

@@ -18,7 +18,7 @@ from peerdisco.dataflow.reader_kinds import has_quoting
 from peerdisco.dataflow.texts.csv_exact import fields_of, is_marked
 from peerdisco.dataflow.texts.csv_row_ends import find_row_starts
 from peerdisco.dataflow.texts.csv_rows import DELIMITERS, TableParser
-from peerdisco.dataset.sources.csv.totals import TAIL_BYTES
+from peerdisco.dataset.sources.csv.total_rows import TAIL_BYTES
 
 BLOCK_BYTES = 2 << 20
 UNNAMED = "unnamed"

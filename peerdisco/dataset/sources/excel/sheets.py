@@ -12,7 +12,7 @@ from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.texts.csv_parts import SAMPLE_ROWS
 from peerdisco.dataflow.texts.csv_rows import Skip
 from peerdisco.dataset.sources.csv.texts import Header, build_header, number_columns
-from peerdisco.dataset.sources.csv.totals import TAIL_ROWS, check_last_rows, describe_footer
+from peerdisco.dataset.sources.csv.total_rows import TAIL_ROWS, check_last_rows, describe_footer
 from peerdisco.dataset.sources.excel.cells import Cell, Kind, Row
 from peerdisco.dataset.sources.excel.workbooks import Merge, Workbook, open_workbook, report_damage
 from peerdisco.dataset.sources.options import SEVERAL_SHEETS

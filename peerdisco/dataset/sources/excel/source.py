@@ -34,7 +34,7 @@ from peerdisco.dataset.sources.csv.spellings import (
     SHEET,
 )
 from peerdisco.dataset.sources.csv.texts import number_columns
-from peerdisco.dataset.sources.csv.totals import check_totals
+from peerdisco.dataset.sources.csv.total_rows import check_totals
 from peerdisco.dataset.sources.declared import Columns
 from peerdisco.dataset.sources.excel.cells import Kind
 from peerdisco.dataset.sources.excel.sheets import Sheet, check_footer

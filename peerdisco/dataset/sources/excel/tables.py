@@ -16,7 +16,7 @@ from peerdisco.dataset.sources.csv.nulls import NullValues
 from peerdisco.dataset.sources.csv.spellings import COMMA, FLOAT_DIGITS, MISSING, TEXT
 from peerdisco.dataset.sources.csv.tables import TableReader
 from peerdisco.dataset.sources.csv.texts import BadRecord, Block
-from peerdisco.dataset.sources.csv.totals import TAIL_ROWS
+from peerdisco.dataset.sources.csv.total_rows import TAIL_ROWS
 from peerdisco.dataset.sources.csv.types import Guess
 from peerdisco.dataset.sources.excel.cells import Cell, Kind, Row, name_cell
 from peerdisco.dataset.sources.excel.sheets import Sheet, check_footer

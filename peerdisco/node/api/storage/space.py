@@ -9,7 +9,7 @@ from aiohttp import web
 from peerdisco.node.api.failures import translate_storage_errors
 from peerdisco.node.api.jobs.jobs import PAGE_WAIT_S, WAIT_S_MAX, translate_job_errors
 from peerdisco.node.api.storage.tags import TagsApi
-from peerdisco.node.coordination.retention import Limits, Retention, RetentionState
+from peerdisco.node.coordination.cleanup.retention import Limits, Retention, RetentionState
 from peerdisco_common.rest.errors import BadRequest
 from peerdisco_common.rest.space import (
     JobNames,

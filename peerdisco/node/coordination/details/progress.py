@@ -17,7 +17,7 @@ from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.status_messages import JobStatus
 from peerdisco.node.coordination.state.tasks import Attempt
 from peerdisco.spec.reports.counters import BUSY, sum_counters, sum_user_counters
-from peerdisco.spec.reports.statements import PERCENT, THREADS
+from peerdisco.spec.reports.statement_reports import PERCENT, THREADS
 from peerdisco.spec.resources import tasks_at_once
 
 SLOW_STEP_S = 10

@@ -9,7 +9,7 @@ from peerdisco.spec.inputs.findings import Findings
 from peerdisco.spec.messages.task_messages import SideResults, TaskError
 from peerdisco.spec.reports.counters import Counters
 from peerdisco.spec.reports.error_groups import ErrorGroup
-from peerdisco.spec.reports.statements import Operators
+from peerdisco.spec.reports.statement_reports import Operators
 from peerdisco.spec.reports.timing import Timing
 from peerdisco_common.codec import Message
 

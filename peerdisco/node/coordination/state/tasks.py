@@ -30,7 +30,7 @@ from peerdisco.spec.messages.task_messages import (
     SideResults,
 )
 from peerdisco.spec.reports.counters import unpack_counters
-from peerdisco.spec.reports.statements import Operators
+from peerdisco.spec.reports.statement_reports import Operators
 from peerdisco.spec.reports.timing import Timing
 from peerdisco_common.urls import SEGMENT
 

@@ -19,7 +19,7 @@ import pyarrow as pa
 from pyarrow import parquet
 
 from peerdisco import DDFS, Job, from_items, increment_counter, read
-from peerdisco.dataset.plan import joins
+from peerdisco.dataset.plan.stages import joins
 from peerdisco.functions import Task
 from peerdisco_common.rest.job_details import JobDescription
 from peerdisco_webui.plan_tree import draw_tree

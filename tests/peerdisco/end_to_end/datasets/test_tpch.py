@@ -42,7 +42,7 @@ def check(tmp_path_factory):
 @pytest.mark.parametrize("limit", [1 << 30, 2000], ids=["broadcast", "shuffled"])
 @pytest.mark.parametrize("number", range(1, 23))
 def test_a_query_equals_duckdb(check, monkeypatch, number, limit):
-    monkeypatch.setattr("peerdisco.dataset.plan.joins.BROADCAST_BYTES", limit)
+    monkeypatch.setattr("peerdisco.dataset.plan.stages.joins.BROADCAST_BYTES", limit)
     check(number, hints=False, runner="inline", partitions=3)
 
 

@@ -9,9 +9,9 @@ anti joins, one copy of each row is enough:
 
 from pyarrow import types
 
-from peerdisco.dataset.plan.estimates import Estimates
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, find_consumers, rewrite_plan, walk
+from peerdisco.dataset.plan.rules.estimates import Estimates
 from peerdisco.dataset.plan.sql_steps import EVERY, Distinct, Filter, Project
 from peerdisco.dataset.tables.schemas import narrow_schema
 

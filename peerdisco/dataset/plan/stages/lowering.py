@@ -40,18 +40,18 @@ from peerdisco.dataset.plan.exchanges import (
     Sharing,
     SmallSide,
 )
-from peerdisco.dataset.plan.fragments import Fragment, Fragments
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.programs import Operator, Program
 from peerdisco.dataset.plan.python_steps import Function, Read, Settle, Union
 from peerdisco.dataset.plan.repartitioning import Repartition
-from peerdisco.dataset.plan.scan_fusion import allows_pushdown
-from peerdisco.dataset.plan.skew import list_sides
 from peerdisco.dataset.plan.sorting import ColumnRanges
 from peerdisco.dataset.plan.sql_steps import Aggregate, Step
+from peerdisco.dataset.plan.stages.fragments import Fragment, Fragments
+from peerdisco.dataset.plan.stages.scan_fusion import allows_pushdown
+from peerdisco.dataset.plan.stages.skew import list_sides
+from peerdisco.dataset.plan.stages.vectors import find_numpy_inputs
 from peerdisco.dataset.plan.stateful import find_fixed_nodes
 from peerdisco.dataset.plan.statements import Statement
-from peerdisco.dataset.plan.vectors import find_numpy_inputs
 from peerdisco.spec.messages.stage_messages import Pruning, StageInput, StatementSpec
 from peerdisco.spec.shuffle.sides import Side
 

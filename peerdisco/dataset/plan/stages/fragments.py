@@ -2,7 +2,7 @@
 
 Fragments are separated by exchanges. An exchange is needed for a shuffle, before a function that
 needs different resources, around parallel steps, and after a step whose schema is being inferred.
-`stages.py` then assigns each fragment to a stage.
+`lowering.py` then assigns each fragment to a stage.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -13,14 +13,11 @@ from typing import Any
 from peerdisco.dataset.plan.dividing import Divide
 from peerdisco.dataset.plan.exchanges import Exchange, Ranges, Result, Sharing
 from peerdisco.dataset.plan.join_step import Join
-from peerdisco.dataset.plan.joins import JoinPlanner
 from peerdisco.dataset.plan.nodes import Node, rewrite_plan, walk
 from peerdisco.dataset.plan.order import find_order_dependent_nodes, has_order
-from peerdisco.dataset.plan.parallel import is_flat_map, plan_divisions
 from peerdisco.dataset.plan.partitions import Partition
 from peerdisco.dataset.plan.python_steps import Function, Settle
 from peerdisco.dataset.plan.repartitioning import Repartition, RoundRobin
-from peerdisco.dataset.plan.skew import has_frequent_key
 from peerdisco.dataset.plan.sorting import ColumnRanges, SortByColumns, divide_sort
 from peerdisco.dataset.plan.sql_steps import (
     EVERY,
@@ -28,6 +25,9 @@ from peerdisco.dataset.plan.sql_steps import (
     Partitioning,
     Sort,
 )
+from peerdisco.dataset.plan.stages.joins import JoinPlanner
+from peerdisco.dataset.plan.stages.parallel import is_flat_map, plan_divisions
+from peerdisco.dataset.plan.stages.skew import has_frequent_key
 from peerdisco.dataset.plan.stateful import find_fixed_nodes
 from peerdisco.dataset.plan.totals import Totals, TotalsWindow
 from peerdisco.dataset.tables.schemas import is_wanted, lowercase_names

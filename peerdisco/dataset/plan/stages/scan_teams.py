@@ -15,7 +15,7 @@ from peerdisco.dataset.plan.exchanges import SmallSide
 from peerdisco.dataset.plan.nodes import Node, find_consumers
 from peerdisco.dataset.plan.reshaping import Drop, Rename
 from peerdisco.dataset.plan.sql_steps import Filter, Project
-from peerdisco.dataset.plan.stages import PhysicalPlan
+from peerdisco.dataset.plan.stages.lowering import PhysicalPlan
 
 TEAM_BYTES = 8 << 20
 TEAM_SCANS_MAX = 16

@@ -9,10 +9,10 @@ The number of tasks usually follows the size of the input, so one task would do 
 import math
 
 from peerdisco.dataset.plan.binding import build_node
-from peerdisco.dataset.plan.estimates import Estimates
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, rewrite_plan, walk
 from peerdisco.dataset.plan.repartitioning import Repartition
+from peerdisco.dataset.plan.rules.estimates import Estimates
 from peerdisco.dataset.plan.stateful import find_nodes_before_state
 
 TASK_ROWS = 1_000_000

@@ -9,10 +9,10 @@ implements both.
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from peerdisco.dataset.plan.estimates import Estimate, Estimates
 from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, Limits, Sharing, SmallSide
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, find_loads, walk
+from peerdisco.dataset.plan.rules.estimates import Estimate, Estimates
 from peerdisco.dataset.sources.statistics import Statistics
 
 BROADCAST_BYTES = 32 << 20

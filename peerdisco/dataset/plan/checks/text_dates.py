@@ -14,16 +14,16 @@ from typing import Any, NamedTuple
 
 import pyarrow as pa
 
-from peerdisco.dataset.plan.guards import Guards
-from peerdisco.dataset.plan.join_step import Join
-from peerdisco.dataset.plan.nodes import Node, walk
-from peerdisco.dataset.plan.origins import (
+from peerdisco.dataset.plan.checks.origins import (
     CHOOSING,
     Origin,
     find_origins,
     list_ordered_columns,
     list_owners,
 )
+from peerdisco.dataset.plan.checks.task_checks import Guards
+from peerdisco.dataset.plan.join_step import Join
+from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.sql_steps import SqlStep
 from peerdisco.dataset.sources.text_times import (
     DAY,

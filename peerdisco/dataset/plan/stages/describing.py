@@ -19,7 +19,7 @@ from peerdisco.dataset.plan.programs import Operator, hand_over_name
 from peerdisco.dataset.plan.python_steps import Read, Settle
 from peerdisco.dataset.plan.repartitioning import RoundRobin
 from peerdisco.dataset.plan.sql_steps import KEY, Project, describe_keys
-from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
+from peerdisco.dataset.plan.stages.lowering import PhysicalPlan, Stage
 from peerdisco.spec.messages.stage_messages import Decision, PlanStep, StatementSpec
 from peerdisco.spec.writing.written_output import without_tag_tokens
 from peerdisco_common.units import format_size

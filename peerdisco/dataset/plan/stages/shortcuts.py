@@ -17,8 +17,8 @@ from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
 from peerdisco.dataset.plan.programs import Program, PrunedScan, Round, hand_over_name
 from peerdisco.dataset.plan.python_steps import Function, Limit, Read, Tabulate
 from peerdisco.dataset.plan.repartitioning import Repartition
-from peerdisco.dataset.plan.row_growth import unnests_generated_lists
-from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
+from peerdisco.dataset.plan.stages.lowering import PhysicalPlan, Stage
+from peerdisco.dataset.plan.stages.row_growth import unnests_generated_lists
 from peerdisco.dataset.plan.stateful import find_uncombinable_nodes
 from peerdisco.spec.messages.stage_messages import StageInput
 

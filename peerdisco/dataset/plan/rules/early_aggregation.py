@@ -19,9 +19,9 @@ import pyarrow as pa
 from pyarrow import types
 
 from peerdisco.dataset.plan.binding import build_node
-from peerdisco.dataset.plan.estimates import Estimates
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, find_consumers, rewrite_plan, walk
+from peerdisco.dataset.plan.rules.estimates import Estimates
 from peerdisco.dataset.plan.sql_steps import Aggregate
 from peerdisco.dataset.sql.engine import quoted
 from peerdisco.dataset.sql.expressions import Expression, expression, split_aggregates

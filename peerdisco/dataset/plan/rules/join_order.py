@@ -27,9 +27,9 @@ from typing import NamedTuple
 from pyarrow import types
 
 from peerdisco.dataset.plan.binding import build_node
-from peerdisco.dataset.plan.estimates import Estimate, Estimates, estimate_join
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, find_consumers, rewrite_plan
+from peerdisco.dataset.plan.rules.estimates import Estimate, Estimates, estimate_join
 from peerdisco.dataset.plan.sql_steps import Arrange
 from peerdisco.dataset.tables.schemas import UNKNOWN, find_field, lowercase_names, visible_names
 

@@ -7,7 +7,6 @@ of step, may produce any number of rows. The second is a guess, which only choos
 import re
 from collections.abc import Sequence
 
-from peerdisco.dataset.plan.estimates import Estimates
 from peerdisco.dataset.plan.exchanges import Exchange
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, walk
@@ -15,6 +14,7 @@ from peerdisco.dataset.plan.partitions import Partition
 from peerdisco.dataset.plan.python_steps import Function, Limit, Read, Settle, Tabulate, Union
 from peerdisco.dataset.plan.repartitioning import Repartition
 from peerdisco.dataset.plan.reshaping import Drop, Rename, Unnest
+from peerdisco.dataset.plan.rules.estimates import Estimates
 from peerdisco.dataset.plan.sampling import DrawByColumns, Fingerprint
 from peerdisco.dataset.plan.sorting import SortByColumns
 from peerdisco.dataset.plan.sql_steps import (

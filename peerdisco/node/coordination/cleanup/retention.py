@@ -14,13 +14,13 @@ from dataclasses import dataclass
 
 from peerdisco.node.coordination.catalog.archive import named_at
 from peerdisco.node.coordination.catalog.listing import MISSING
+from peerdisco.node.coordination.cleanup.needed import Needed
+from peerdisco.node.coordination.cleanup.stray_uploads import StrayUploads
 from peerdisco.node.coordination.errors import JobUnreachable
 from peerdisco.node.coordination.jobs import Jobs
-from peerdisco.node.coordination.needed import Needed
 from peerdisco.node.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.status_messages import ListedJob
-from peerdisco.node.coordination.stray_uploads import StrayUploads
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_common.display import moment
 from peerdisco_common.rest.space import PURGES_MAX

@@ -2,7 +2,7 @@
 
 Each rule is a pure function, and any rule can be left out. An optimized plan produces the same
 rows, columns and types, and calls each Python function on the same rows. Its counters and bad
-records are therefore the same too. `stages.py` converts the optimized plan to job stages.
+records are therefore the same too. `stages/` converts the optimized plan to job stages.
 
 In the examples, rows flow from left to right.
 """
@@ -13,18 +13,19 @@ from functools import partial
 from itertools import chain
 from typing import Any
 
-from peerdisco.dataset.plan.duplicates import drop_needless_duplicates
-from peerdisco.dataset.plan.early_aggregation import aggregate_before_joins
-from peerdisco.dataset.plan.filters import push_filters, push_table_filters
-from peerdisco.dataset.plan.growing_joins import spread_growing_joins
-from peerdisco.dataset.plan.join_order import order_joins
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, find_consumers, rewrite_plan, walk
 from peerdisco.dataset.plan.order import plan_top_k
 from peerdisco.dataset.plan.python_steps import Limit, Read, Settle, Tabulate
 from peerdisco.dataset.plan.reshaping import Drop, Rename
-from peerdisco.dataset.plan.semi_joins import add_semi_joins
-from peerdisco.dataset.plan.shared_filters import push_shared_filters
+from peerdisco.dataset.plan.rules.duplicates import drop_needless_duplicates
+from peerdisco.dataset.plan.rules.early_aggregation import aggregate_before_joins
+from peerdisco.dataset.plan.rules.filters import push_filters, push_table_filters
+from peerdisco.dataset.plan.rules.growing_joins import spread_growing_joins
+from peerdisco.dataset.plan.rules.join_order import order_joins
+from peerdisco.dataset.plan.rules.semi_joins import add_semi_joins
+from peerdisco.dataset.plan.rules.shared_filters import push_shared_filters
+from peerdisco.dataset.plan.rules.wide_aggregates import rewrite_wide_aggregates
 from peerdisco.dataset.plan.sql_steps import (
     Aggregate,
     Distinct,
@@ -38,7 +39,6 @@ from peerdisco.dataset.plan.sql_steps import (
 from peerdisco.dataset.plan.staged_aggregates import plan_staged_aggregate
 from peerdisco.dataset.plan.stateful import find_nodes_before_state
 from peerdisco.dataset.plan.totals import broadcast_totals
-from peerdisco.dataset.plan.wide_aggregates import rewrite_wide_aggregates
 from peerdisco.dataset.plan.windows import plan_window_top_k
 from peerdisco.dataset.sources.decoding import without_unused_columns
 from peerdisco.dataset.sources.json_lines import is_json, json_chunks, with_line_reader

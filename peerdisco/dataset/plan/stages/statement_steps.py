@@ -18,6 +18,10 @@ from peerdisco.dataset.plan.order import find_order_origin, has_order
 from peerdisco.dataset.plan.partitions import Partition
 from peerdisco.dataset.plan.python_steps import Limit, Read, Tabulate, Union
 from peerdisco.dataset.plan.reshaping import Drop, Rename, Unnest
+from peerdisco.dataset.plan.rules.wide_aggregates import (
+    DISTINCT_COUNTS_MIN,
+    has_many_distinct_counts,
+)
 from peerdisco.dataset.plan.sql_steps import (
     BY_PLACE,
     EVERY,
@@ -33,7 +37,6 @@ from peerdisco.dataset.plan.sql_steps import (
     Window,
     output_columns,
 )
-from peerdisco.dataset.plan.wide_aggregates import DISTINCT_COUNTS_MIN, has_many_distinct_counts
 from peerdisco.dataset.plan.windows import Numbering
 from peerdisco.dataset.sql.engine import planning_engine, quoted
 from peerdisco.dataset.sql.expressions import (

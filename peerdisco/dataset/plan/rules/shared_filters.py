@@ -14,9 +14,9 @@ Each column gets a condition of its own, since each column can move to a differe
 
 from collections.abc import Container, Iterator, Mapping, Sequence
 
-from peerdisco.dataset.plan.filters import find_pushable_sides, may_raise_on
 from peerdisco.dataset.plan.nodes import Node, find_consumers, rewrite_plan
 from peerdisco.dataset.plan.reshaping import Drop, Rename, find_input_column
+from peerdisco.dataset.plan.rules.filters import find_pushable_sides, may_raise_on
 from peerdisco.dataset.plan.sql_steps import Filter, Project, SqlStep
 from peerdisco.dataset.sql.conditions import conjunction, conjuncts, disjunction, rename_column
 from peerdisco.dataset.sql.expressions import Expression

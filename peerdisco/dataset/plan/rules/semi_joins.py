@@ -20,9 +20,9 @@ from typing import NamedTuple
 
 from pyarrow import types
 
-from peerdisco.dataset.plan.estimates import Estimates
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, find_consumers, rewrite_plan, walk
+from peerdisco.dataset.plan.rules.estimates import Estimates
 from peerdisco.dataset.plan.sql_steps import Aggregate, Arrange, Filter, Project, SqlStep
 from peerdisco.dataset.tables.schemas import find_field
 

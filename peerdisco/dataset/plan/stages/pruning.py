@@ -45,7 +45,7 @@ from peerdisco.spec.inputs.pruning import encode_files, find_mark
 from peerdisco.spec.messages.stage_messages import Pruning
 
 if TYPE_CHECKING:
-    from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
+    from peerdisco.dataset.plan.stages.lowering import PhysicalPlan, Stage
     from peerdisco.dataset.sources.source import Source
 
 type Consumers = Mapping[Node, Sequence[Node]]
