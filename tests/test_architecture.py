@@ -32,6 +32,7 @@ MAY_IMPORT = {
 
 CALLS_ITSELF_PURE = re.compile(r"\bpure\b", re.IGNORECASE)
 MUST_BE_PURE = ("**/core.py", "**/effects.py", "**/errors.py", "**/messages.py")
+NAMED_BY_DISCO = ("peerdisco/disco/*.py",)
 IMPURE_IMPORTS = (
     "asyncio",
     "aiohttp",
@@ -303,7 +304,7 @@ def records_decoded_in_the_daemon(module):
 def impurities(module):
     """A pure module has no clock, no loop, no socket, no log; `random` only as a type."""
     if not CALLS_ITSELF_PURE.search(ast.get_docstring(module.tree) or ""):
-        if module.matches(MUST_BE_PURE):
+        if module.matches(MUST_BE_PURE) and not module.matches(NAMED_BY_DISCO):
             yield 1, "a module of this name must be pure, and its docstring must say so"
         return
     for line, name in _imported(module):

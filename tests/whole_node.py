@@ -23,8 +23,9 @@ from peerdisco.host.free_ports import free_ports
 from peerdisco.host.machine import host_machine
 from peerdisco.node.api.cluster.cluster import ClusterApi
 from peerdisco.node.api.storage.uploads import Uploads
+from peerdisco.node.assembly import Node
 from peerdisco.node.joining.identity import save_secret
-from peerdisco.node.node import Node, run_node
+from peerdisco.node.node import run_node
 from peerdisco_webui import make_app, serving
 from peerdisco_webui.http.wire import json_response
 

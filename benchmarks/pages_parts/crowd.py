@@ -33,7 +33,8 @@ from peerdisco.demo.nodes import HOST
 from peerdisco.host.free_ports import free_ports
 from peerdisco.host.machine import host_machine
 from peerdisco.machine import NoMeter, SameInstallation
-from peerdisco.node.node import Node, run_node
+from peerdisco.node.assembly import Node
+from peerdisco.node.node import run_node
 from peerdisco.node.startup.settings import setting_lookup
 from peerdisco.spec.messages.task_messages import Finished, Output
 from peerdisco_dht.capacity.inventory import NodeInventory
@@ -154,7 +155,7 @@ class Crowd:
         counted = []
         _override(node.storage.health._counter, count=count_once)
         _override(node, _serve_clients=nullcontext)
-        _override(node._clock, run=_do_nothing)
+        _override(node.clock, run=_do_nothing)
         _override(node.membership, run=gossip_later)
         _override(node.layout_group, _lead=_do_nothing)
         _override(node.runner, _attempt=self._tasks.attempt, _discard=lambda _: None)

@@ -40,7 +40,7 @@ from peerdisco_dht.layout.layout import decode_layout, encode_layout
 from peerdisco_dht.layout.placement import place
 from peerdisco_dht.registers import rows
 from peerdisco_dht.registers.messages import RegisterValue
-from peerdisco_dht.tags.head import Entry, TagHead
+from peerdisco_dht.tags.messages import Entry, TagHead
 
 MEASURED = "node-1"
 TEXT_TAG = "books:text"

@@ -43,7 +43,8 @@ from peerdisco_dht.blobs.messages import BlobRow, Role, Where
 from peerdisco_dht.blobs.pins import Pins
 from peerdisco_dht.keys import node_of_key
 from peerdisco_dht.layout.layout import Command
-from peerdisco_dht.tags.head import SEGMENT_ENTRIES_MAX, Replace, Segment, SegmentContent
+from peerdisco_dht.tags.head import SEGMENT_ENTRIES_MAX
+from peerdisco_dht.tags.messages import Replace, Segment, SegmentContent
 from peerdisco_dht.tags.tags import PREFIX
 
 BLOBS = int(os.environ.get("BLOBS", "1000000"))

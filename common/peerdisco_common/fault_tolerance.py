@@ -186,8 +186,10 @@ def _base_verdict(
     if len(stores) + len(facts.joining) < NODES_FOR_SAFETY:
         return _small(count, stores, facts)
     if len(stores) < NODES_FOR_SAFETY:
-        what = f"waiting to store data on {few(facts.joining)}"
-        return _report_pending_copies(count, [Lack(what=what, seconds=facts.joining_s)])
+        return _report_pending_copies(
+            count,
+            [Lack(what=f"waiting to store data on {few(facts.joining)}", seconds=facts.joining_s)],
+        )
     if margin < 1:
         return _report_pending_copies(count, facts.lacking)
     detail = "Every job survives the loss of its coordinator."
@@ -216,8 +218,11 @@ def _with_single_copies(verdict: Verdict, tags: Sequence[str]) -> Verdict:
     names = _tag_names(tags)
     if verdict.can_lose:
         but = f"except in tags that asked for one copy: {names}"
-        detail = verdict.detail.replace("Every file", "Every other file")
-        return replace(verdict, headline=f"{verdict.headline}, {but}", detail=detail)
+        return replace(
+            verdict,
+            headline=f"{verdict.headline}, {but}",
+            detail=verdict.detail.replace("Every file", "Every other file"),
+        )
     what = f"Tags that asked for one copy may lose data with any node: {names}"
     return replace(verdict, detail=f"{verdict.detail} {what}.".lstrip())
 

@@ -123,10 +123,6 @@ class Members(Protocol):
 class Datagrams(Protocol):
     """Sends and receives encrypted datagrams whose senders are authenticated."""
 
-    @property
-    def local_address(self) -> Address:
-        """The address at which this node receives datagrams."""
-
     def send(self, address: Address, channel: int, payload: bytes) -> bool:
         """Send a datagram without any guarantee of delivery. Return False if it was not sent."""
 

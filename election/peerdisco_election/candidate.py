@@ -170,10 +170,9 @@ class Candidate:
 
     def _request_votes(self) -> None:
         core = self._core
-        term = core.term + 1 if self._pre else core.term
         commit, commit_term = core.known_commit
         request = VoteRequest(
-            term=term,
+            term=core.term + 1 if self._pre else core.term,
             last_index=core.log.last,
             last_term=core.log.last_term,
             pre=self._pre,

@@ -33,7 +33,8 @@ current time and returns a list of effects, and `deadline` says when to call `ti
 import random
 from collections import deque
 from collections.abc import Sequence
-from dataclasses import dataclass
+
+import msgspec
 
 from peerdisco_election import quorum
 from peerdisco_election.candidate import Candidate
@@ -61,8 +62,7 @@ from peerdisco_election.messages import (
 from peerdisco_election.status import Cause, CoreStatus, Election
 
 
-@dataclass(slots=True)
-class _PendingPersist:
+class _PendingPersist(msgspec.Struct):
     """A disk write that has been requested but has not completed yet.
 
     Attributes:

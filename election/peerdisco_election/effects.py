@@ -7,7 +7,7 @@ performed at once. Writes complete in order, so a later one implies all earlier 
 This module is pure.
 """
 
-from dataclasses import dataclass
+import msgspec
 
 from peerdisco_election.messages import (
     Configuration,
@@ -18,8 +18,7 @@ from peerdisco_election.messages import (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class Persist:
+class Persist(msgspec.Struct, frozen=True):
     """An instruction to write Raft state to disk atomically, after all earlier writes.
 
     Attributes:
@@ -37,8 +36,7 @@ class Persist:
     snapshot: Snapshot | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Send:
+class Send(msgspec.Struct, frozen=True):
     """An instruction to send a Raft message to another member. Delivery is not guaranteed.
 
     Attributes:
@@ -50,8 +48,7 @@ class Send:
     after: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class Proposed:
+class Proposed(msgspec.Struct, frozen=True):
     """A report that the leader has appended `count` proposed commands to its log at `index`.
 
     Any further commands in the same proposal were not accepted.
@@ -62,22 +59,19 @@ class Proposed:
     count: int
 
 
-@dataclass(frozen=True, slots=True)
-class Apply:
+class Apply(msgspec.Struct, frozen=True):
     """An instruction to apply these committed log entries to the state machine, in order."""
 
     entries: tuple[Entry, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Restore:
+class Restore(msgspec.Struct, frozen=True):
     """An instruction to replace the state machine's whole state with this snapshot."""
 
     snapshot: Snapshot
 
 
-@dataclass(frozen=True, slots=True)
-class ReadReady:
+class ReadReady(msgspec.Struct, frozen=True):
     """A report that linearizable reads may proceed, because a majority has confirmed the leader.
 
     It covers all reads whose number is at most `token`. They must see a state in which at least the
@@ -88,8 +82,7 @@ class ReadReady:
     index: int
 
 
-@dataclass(frozen=True, slots=True)
-class ReadFailed:
+class ReadFailed(msgspec.Struct, frozen=True):
     """A report that pending linearizable reads must be retried, as this node no longer leads.
 
     It covers all reads whose number is at most `token`.
@@ -98,15 +91,13 @@ class ReadFailed:
     token: int
 
 
-@dataclass(frozen=True, slots=True)
-class Changed:
+class Changed(msgspec.Struct, frozen=True):
     """A report that a membership change is complete, so removed members may delete their data."""
 
     configuration: Configuration
 
 
-@dataclass(frozen=True, slots=True)
-class LeaderChanged:
+class LeaderChanged(msgspec.Struct, frozen=True):
     """An event that reports a change of a Raft group's leader, which may now be unknown.
 
     Attributes:

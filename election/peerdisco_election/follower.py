@@ -7,8 +7,9 @@ all. `suspect` starts the timer, and an election begins when it expires.
 `leader.py` shows how a follower's log is repaired. This module is pure. Read `candidate.py` next.
 """
 
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
+
+import msgspec
 
 from peerdisco_election import quorum
 from peerdisco_election.messages import (
@@ -32,13 +33,12 @@ ELECTION_SPREAD = 0.3
 """After missed heartbeats, voters start elections within this fraction of an election timeout."""
 
 
-@dataclass(slots=True)
-class IncomingSnapshot:
+class IncomingSnapshot(msgspec.Struct):
     """The part of the leader's snapshot that a follower has received so far."""
 
     index: int
     term: int
-    data: bytearray = field(default_factory=bytearray)
+    data: bytearray = msgspec.field(default_factory=bytearray)
 
 
 class Follower:
@@ -121,9 +121,8 @@ class Follower:
         """Postpone our own election after granting a vote, so that the candidate can win."""
         if self.deadline is None:
             return
-        config = self._core.config
         if pre:
-            wait = config.evidence_delay_max * (1 + self._core.rng.random())
+            wait = self._core.config.evidence_delay_max * (1 + self._core.rng.random())
             self.deadline = max(self.deadline, now + wait)
         else:
             self.deadline = now + self._core.election_timeout()

@@ -28,8 +28,9 @@ explains why a deposed leader cannot commit. This module is pure.
 import enum
 from collections import deque
 from collections.abc import Sequence
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
+
+import msgspec
 
 from peerdisco_election import quorum
 from peerdisco_election.config import RaftConfig
@@ -600,8 +601,7 @@ class Phase(enum.Enum):
     """The entries that the follower needs are compacted: send a snapshot, chunk by chunk."""
 
 
-@dataclass(slots=True)
-class Progress:
+class Progress(msgspec.Struct):
     """A Raft leader's record of how much of the log one follower has, and what is in flight to it.
 
     The invariant is 0 <= match < next. The three phases are those of etcd/raft.
@@ -632,7 +632,7 @@ class Progress:
     commit_sent: int = 0
     snapshot: Snapshot | None = None
     snapshot_offset: int = 0
-    inflight: deque[tuple[int, int]] = field(default_factory=deque)
+    inflight: deque[tuple[int, int]] = msgspec.field(default_factory=deque)
     inflight_bytes: int = 0
 
     def may_send(self) -> bool:

@@ -12,7 +12,8 @@ It always holds that first - 1 <= committed <= last, and that stable <= submitte
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+
+import msgspec
 
 from peerdisco_election.messages import (
     Configuration,
@@ -24,8 +25,7 @@ from peerdisco_election.messages import (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class Recovered:
+class Recovered(msgspec.Struct, frozen=True):
     """The state with which a Raft member starts: loaded from disk, or empty for a new member.
 
     Attributes:
@@ -39,7 +39,7 @@ class Recovered:
     """
 
     configuration: Configuration
-    hard_state: HardState = field(default_factory=HardState)
+    hard_state: HardState = msgspec.field(default_factory=HardState)
     start: tuple[int, int] = (0, 0)
     entries: tuple[Entry, ...] = ()
     snapshot: Snapshot | None = None

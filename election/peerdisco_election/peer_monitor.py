@@ -20,8 +20,9 @@ There are three timeouts. The first two are one election timeout long:
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass, field
 from hashlib import blake2b
+
+import msgspec
 
 from peerdisco_election.config import RaftConfig
 from peerdisco_election.messages import NodeHeartbeat, NodeHeartbeatResponse
@@ -48,11 +49,10 @@ def _hash(group: str, term: int) -> int:
     return int.from_bytes(hashed) >> 2
 
 
-@dataclass(slots=True)
-class GroupSet:
+class GroupSet(msgspec.Struct):
     """The Raft groups that one node leads and another node follows, with their combined hash."""
 
-    groups: dict[str, int] = field(default_factory=dict)
+    groups: dict[str, int] = msgspec.field(default_factory=dict)
     digest: int = 0
 
     def add(self, group: str, hashed: int) -> None:
@@ -63,8 +63,7 @@ class GroupSet:
         self.digest ^= self.groups.pop(group)
 
 
-@dataclass(slots=True)
-class PeerState:
+class PeerState(msgspec.Struct):
     """The heartbeat state for one other node with which this node shares Raft groups.
 
     Attributes:
@@ -86,8 +85,8 @@ class PeerState:
     link_due_at: float = 0.0
     hinted_at: float | None = None
     generation: int = 0
-    led: GroupSet = field(default_factory=GroupSet)
-    followed: GroupSet = field(default_factory=GroupSet)
+    led: GroupSet = msgspec.field(default_factory=GroupSet)
+    followed: GroupSet = msgspec.field(default_factory=GroupSet)
     silent: bool = False
     missed_at: float | None = None
     awaits_response: bool = False
@@ -101,8 +100,7 @@ class PeerState:
         return self.heartbeat_at if self.missed_at is None else self.missed_at
 
 
-@dataclass(frozen=True, slots=True)
-class GroupRole:
+class GroupRole(msgspec.Struct, frozen=True):
     """This node's term in one Raft group, and its followers or its leader there.
 
     Attributes:
@@ -115,8 +113,7 @@ class GroupRole:
     followed: str | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class DueEvents:
+class DueEvents(msgspec.Struct, frozen=True):
     """The heartbeats that must be sent now, and the peers that have timed out.
 
     Attributes:
@@ -241,8 +238,7 @@ class PeerMonitor:
             state.link_due_at += seconds
 
     def heartbeat(self, peer: str) -> NodeHeartbeat:
-        state = self._peers[peer]
-        return NodeHeartbeat(self._generation, self._number, state.led.digest)
+        return NodeHeartbeat(self._generation, self._number, self._peers[peer].led.digest)
 
     def on_response(self, peer: str, response: NodeHeartbeatResponse) -> bool:
         """Record a peer's response to our heartbeat.

@@ -4,6 +4,8 @@ import enum
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+import msgspec
+
 from peerdisco_election.messages import Configuration, Recovery
 
 
@@ -29,8 +31,7 @@ class Cause(enum.StrEnum):
     TRANSFER = "leadership transfer"
 
 
-@dataclass(frozen=True, slots=True)
-class Election:
+class Election(msgspec.Struct, frozen=True):
     """The reason, term and start time of an election that this member started.
 
     Attributes:

@@ -63,7 +63,7 @@ class RumourQueue:
         self._buckets: list[dict[str, Rumour]] = []
         self.transmissions: dict[str, int] = {}
         """How many times each rumour was sent, by key. This is also the index of its bucket."""
-        self._bytes = 0
+        self.size_bytes = 0
         self._taken: list[Rumour] = []
         self.dropped = 0
 
@@ -77,7 +77,7 @@ class RumourQueue:
         """
         self.withdraw(rumour.key)
         self._insert(rumour, 0)
-        while self._bytes > self._bytes_max:
+        while self.size_bytes > self._bytes_max:
             self.dropped += 1
             self.withdraw(self._most_transmitted())
 
@@ -104,16 +104,12 @@ class RumourQueue:
     def clear(self) -> None:
         self._buckets.clear()
         self.transmissions.clear()
-        self._bytes = 0
+        self.size_bytes = 0
 
     def withdraw(self, key: str) -> None:
         bucket_index = self.transmissions.pop(key, None)
         if bucket_index is not None:
-            self._bytes -= self._buckets[bucket_index].pop(key).size_bytes
-
-    @property
-    def size_bytes(self) -> int:
-        return self._bytes
+            self.size_bytes -= self._buckets[bucket_index].pop(key).size_bytes
 
     def take(self, free_bytes: int, transmissions_max: int) -> tuple[list[bytes], int]:
         """Choose the least-sent updates that fit into `free_bytes`, and count them as sent.
@@ -152,7 +148,7 @@ class RumourQueue:
             self._buckets.append({})
         self._buckets[transmissions][rumour.key] = rumour
         self.transmissions[rumour.key] = transmissions
-        self._bytes += rumour.size_bytes
+        self.size_bytes += rumour.size_bytes
 
     def _most_transmitted(self) -> str:
         bucket = next(bucket for bucket in reversed(self._buckets) if bucket)

@@ -11,9 +11,9 @@ with the cluster key can do.
 """
 
 import struct
-from dataclasses import dataclass, field
 from typing import Final
 
+import msgspec
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
@@ -47,8 +47,7 @@ _WINDOW_MASK: Final = (1 << WINDOW_PACKETS) - 1
 assert _HEADER.size == HEADER_BYTES
 
 
-@dataclass(slots=True)
-class ReplayWindow:
+class ReplayWindow(msgspec.Struct):
     """A sliding window of the packet counters received from one sender, used to reject replays.
 
     Bit i of `seen` is set if the counter `highest - i` has been received.
@@ -72,8 +71,7 @@ class ReplayWindow:
         return True
 
 
-@dataclass(slots=True)
-class _SenderState:
+class _SenderState(msgspec.Struct):
     """The cached cipher and replay protection for the packets from one sender.
 
     The state applies only until that sender restarts.
@@ -81,7 +79,7 @@ class _SenderState:
 
     key: GossipKey
     cipher: AESGCM
-    window: ReplayWindow = field(default_factory=ReplayWindow)
+    window: ReplayWindow = msgspec.field(default_factory=ReplayWindow)
 
 
 class PacketCipher:

@@ -270,8 +270,11 @@ class Core:
             response = MemberList(sender=my_id, rows=(), start=start)
             return response, self._resolve_duplicate_id(start, request, now)
         if request.checksums:
-            buckets = find_differing_buckets(self.members.checksums(), request.checksums)
-            return MemberList(sender=my_id, rows=(), buckets=buckets), self._collect_effects()
+            return MemberList(
+                sender=my_id,
+                rows=(),
+                buckets=find_differing_buckets(self.members.checksums(), request.checksums),
+            ), self._collect_effects()
         # Select before merging, or the peer's own suspicions would return to it as confirmations.
         response = self._select_members(request.buckets, now)
         return response, self.merge(request, now)
@@ -317,8 +320,11 @@ class Core:
         if self.merger.is_leaving or has_just_woken or self._is_dead_to_others(now):
             # The other node may be this one's replacement, so let it win.
             known_for_s = 0.0
-        claim = Alive(me.id, me.generation, me.incarnation, *me.address)
-        return StartInfo(claim=claim, started_at=self._started_at, known_s=known_for_s)
+        return StartInfo(
+            claim=Alive(me.id, me.generation, me.incarnation, *me.address),
+            started_at=self._started_at,
+            known_s=known_for_s,
+        )
 
     def _is_dead_to_others(self, now: float) -> bool:
         """Return True if this node has stalled so long that others may consider it dead."""

@@ -34,8 +34,9 @@ This module is pure.
 
 import math
 import random
-from dataclasses import dataclass
 from typing import Final
+
+import msgspec
 
 from peerdisco_gossip.awareness import Awareness
 from peerdisco_gossip.config import GossipConfig
@@ -55,8 +56,7 @@ HINTED_PROBES_MAX: Final = 256
 STATS: Final = ("probes", "probe_failures", "unexpected", "relays_refused")
 
 
-@dataclass(slots=True)
-class Relay:
+class Relay(msgspec.Struct):
     """An indirect probe: a ping that this node has sent on behalf of another node.
 
     Attributes:

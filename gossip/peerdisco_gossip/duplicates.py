@@ -8,8 +8,9 @@ It starts a push-pull with that address, in which each side reports how long the
 it (`StartInfo`). Both sides apply `may_continue` to the same two numbers, so at most one continues.
 """
 
-from dataclasses import dataclass
 from typing import Final
+
+import msgspec
 
 from peerdisco_gossip.members import Address
 from peerdisco_gossip.messages import StartInfo
@@ -24,8 +25,7 @@ absence, because its clock stands still.
 """
 
 
-@dataclass(frozen=True, slots=True)
-class Duplicate:
+class Duplicate(msgspec.Struct, frozen=True):
     """Another running node that has the same node ID as this one.
 
     Attributes:

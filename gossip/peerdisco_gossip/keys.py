@@ -12,9 +12,9 @@ every node, and finally remove the old key.
 import base64
 import functools
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Final
 
+import msgspec
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
@@ -40,8 +40,7 @@ def id_from_bytes(raw: bytes) -> str:
     return base64.b32encode(raw).decode("ascii").lower()
 
 
-@dataclass(frozen=True, slots=True)
-class GossipKey:
+class GossipKey(msgspec.Struct, frozen=True):
     """A secret key that all nodes of the cluster share to encrypt UDP packets.
 
     Attributes:

@@ -14,8 +14,10 @@ It also raises them when it moves or departs, and when others remember higher nu
 import enum
 import random
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from types import MappingProxyType
+
+import msgspec
 
 from peerdisco_gossip.checksums import HashedFields, fingerprint
 from peerdisco_gossip.limits import BUCKETS, CHECKSUM_BYTES, COUNT_MAX
@@ -64,8 +66,7 @@ class Member:
     is_ephemeral: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class MemberChanged:
+class MemberChanged(msgspec.Struct, frozen=True):
     """An event that reports a new member, or a change to a member's state, address or metadata.
 
     `previous` is the member's state before the change, or None if the member is new.
@@ -85,8 +86,7 @@ def precedence_of(claim: Claim) -> Precedence:
     return (claim.generation, claim.incarnation, claim.state)
 
 
-@dataclass(slots=True)
-class Record:
+class Record(msgspec.Struct):
     """The mutable entry for one member in this node's member table.
 
     Call `MemberTable.changed` after every write, to update the derived fields and the indexes.
@@ -106,7 +106,7 @@ class Record:
     incarnation: int
     state: MemberState
     since: float
-    metadata: dict[str, tuple[int, bytes]] = field(default_factory=dict)
+    metadata: dict[str, tuple[int, bytes]] = msgspec.field(default_factory=dict)
     suspicion: Suspicion | None = None
     back_by: float | None = None
     accuser: str = ""

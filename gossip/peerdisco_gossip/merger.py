@@ -396,8 +396,7 @@ class ClaimMerger:
     def forget_old(self, now: float) -> None:
         """Remove members that have been dead or gone for longer than the configured time."""
         for record in self.members.absent():
-            remember_s = self._remember_s(record.is_ephemeral)
-            if record is not self.me and now - record.since > remember_s:
+            if record is not self.me and now - record.since > self._remember_s(record.is_ephemeral):
                 self.members.forget(record.id)
 
     def _remember_s(self, is_ephemeral: bool) -> float:

@@ -5,8 +5,9 @@ updates as fit, so that most news spreads without packets of its own (SWIM, sect
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import NamedTuple
+
+import msgspec
 
 from peerdisco_common.codec import encode
 from peerdisco_gossip.broadcast import BroadcastQueue
@@ -22,8 +23,7 @@ class Send(NamedTuple):
     packet: Packet
 
 
-@dataclass(frozen=True, slots=True)
-class PushPull:
+class PushPull(msgspec.Struct, frozen=True):
     """An instruction to compare member lists over TCP with the node at `address`.
 
     The code that performs the exchange does not need to report a failure.

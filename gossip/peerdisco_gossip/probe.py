@@ -8,13 +8,13 @@ This module is pure.
 """
 
 import random
-from dataclasses import dataclass, field
+
+import msgspec
 
 from peerdisco_gossip.members import MemberTable, Record
 
 
-@dataclass(slots=True)
-class Probe:
+class Probe(msgspec.Struct):
     """A liveness check of one member that is still waiting for an Ack.
 
     Attributes:
@@ -36,7 +36,7 @@ class Probe:
     ends_at: float
     is_hinted: bool = False
     is_repeat: bool = False
-    helpers: dict[str, bool] = field(default_factory=dict)
+    helpers: dict[str, bool] = msgspec.field(default_factory=dict)
     was_postponed: bool = False
 
     @property

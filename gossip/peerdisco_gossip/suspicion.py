@@ -8,13 +8,13 @@ it is 24 seconds at first, and 14, 8.2 and 4 seconds after one, two and three co
 """
 
 import math
-from dataclasses import dataclass, field
+
+import msgspec
 
 from peerdisco_gossip.config import GossipConfig
 
 
-@dataclass(slots=True)
-class Suspicion:
+class Suspicion(msgspec.Struct):
     """The timer of a suspected member, which is declared dead when the timer expires.
 
     Attributes:
@@ -34,7 +34,7 @@ class Suspicion:
     shortest_s: float
     longest_s: float
     confirmations_needed: int
-    accusers: dict[str, None] = field(default_factory=dict)
+    accusers: dict[str, None] = msgspec.field(default_factory=dict)
     due_by: float = math.inf
     not_before: float = -math.inf
 

@@ -1,7 +1,5 @@
 """Reads a record stream as batches of pairs or as tables, converting it if necessary.
 
-Pure: it does no I/O and reads no clock.
-
 pyarrow is imported only when a table is read or requested.
 """
 

@@ -1,7 +1,5 @@
 """Reads and writes Disco's record format, for chunks that Disco programs must read.
 
-Pure: it does no I/O and reads no clock.
-
 A stream is a series of hunks. Each has a header (version, compression flag, CRC-32 of the
 uncompressed bytes, length), then concatenated pickles of protocol 1, optionally compressed by zlib.
 An empty hunk ends a stream; a file may hold several streams. Lines are written as Python 2 strings,

@@ -1,7 +1,5 @@
 """The interface through which record processing reads and writes files.
 
-Pure: it does no I/O and reads no clock.
-
 A worker process implements it on the node's data directory, the simulator on a simulated disk, and
 tests on a dictionary.
 """

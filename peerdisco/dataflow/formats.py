@@ -4,7 +4,7 @@ Reading any file starts with `identify` or `detect`, which return a `FileFormat`
 write its module and add an entry to `FORMATS`.
 
 All compression methods share one entry. `texts/compression.py` tells them apart, and daemons use it
-too. Text encodings are handled by `texts/decoding.py`. This module is pure.
+too. Text encodings are handled by `texts/decoding.py`.
 """
 
 from collections.abc import Callable, Iterator

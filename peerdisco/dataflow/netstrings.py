@@ -1,7 +1,5 @@
 """Reads Disco's oldest record format, `<length> <key> <length> <value>` and a newline.
 
-Pure: it does no I/O and reads no clock.
-
 `plain_output_stream` writes it. It has no magic number and may be a text by chance, so it is
 recognised only by readers that expect records.
 """

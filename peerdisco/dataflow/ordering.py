@@ -1,7 +1,5 @@
 """The reduce side of a job: sorts records, or brings equal records together.
 
-Pure: it does no I/O and reads no clock.
-
 Distinct records and their counts are sorted as columns, and expanded only afterwards. Input beyond
 the memory limit goes through an external merge sort.
 """

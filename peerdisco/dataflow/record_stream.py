@@ -1,7 +1,5 @@
 """The record stream: the format of segments and results, on disk and on the wire.
 
-Pure: it does no I/O and reads no clock.
-
 A stream is a head (magic and version), any number of batches, and an end mark that repeats the
 number of records, so a truncated stream never looks complete. A batch holds columns, not
 records: keys, values and, where equal records were run-length encoded, how often each pair

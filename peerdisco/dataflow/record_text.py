@@ -1,7 +1,5 @@
 """Presents a file whose records are lines as plain text, for callers that read bytes.
 
-Pure: it does no I/O and reads no clock.
-
 Records of any other kind raise NoText. `formats.py` supplies the records, batch by batch.
 """
 

@@ -1,7 +1,5 @@
 """Readers for results and chunks, as clients and map functions use them.
 
-Pure: it does no I/O and reads no clock.
-
 `formats.py` knows the formats; `ordering.py` sorts and groups records for a reduce.
 """
 

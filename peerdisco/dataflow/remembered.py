@@ -1,6 +1,6 @@
 """Encodes and decodes the values and arguments of memoized results.
 
-See `spec/calls/remembered.py`. Pure: it does no I/O and reads no clock.
+See `spec/calls/remembered.py`.
 
 Each is pickled like the result of an item, and compressed if it is large enough.
 """

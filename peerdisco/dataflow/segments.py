@@ -1,6 +1,6 @@
 """Writes the outputs of one task, as one record stream (a *segment*) per partition.
 
-Records spill to disk when memory runs short. Pure: it does no I/O and reads no clock.
+Records spill to disk when memory runs short.
 
 A spill is a single file with the batches of all labels one after the other. At the end every
 label's batches are copied, as they are, from the spills into its stream. Streams that stay on the

@@ -43,7 +43,6 @@ MARK = b"peerdisco-agent "
 """The prefix of the agent's replies, which distinguishes them from the output of login scripts."""
 UNIT = "peerdisco.service"
 ACCOUNT = "peerdisco"  # This must match units.py.
-SYSTEM_ROOT = "/opt/peerdisco"
 SYSTEM_DATA = "/var/lib/peerdisco"
 SYSTEM_LINK = "/usr/local/bin/peerdisco"
 USER_LINK = "~/.local/bin/peerdisco"
@@ -113,7 +112,7 @@ class HostAgent:
             candidates = [user_root]
         else:
             user_root = Path("~/.local/share/peerdisco").expanduser()
-            system_root = Path(SYSTEM_ROOT)
+            system_root = Path("/opt/peerdisco")
             candidates = [user_root, system_root, *_linked_roots()]
         old_root = next((root for root in candidates if (root / "state.json").exists()), None)
         earlier_python = ""

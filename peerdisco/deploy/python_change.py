@@ -82,6 +82,5 @@ class PythonChange:
     def _find_python(self, job: str) -> str:
         if job not in self._job_pythons:
             with suppress(NotFound):  # The job has been purged meanwhile.
-                pack = parse(self._cluster.job_pack(job), python=None)
-                self._job_pythons[job] = pack.spec.python
+                self._job_pythons[job] = parse(self._cluster.job_pack(job), python=None).spec.python
         return self._job_pythons.get(job, "")

@@ -236,9 +236,12 @@ class TargetHost:
         request = self._request
         if upgrade or self.setup is None:
             name = self._name_of(build)
-            python = self._facts["interpreter"]
             setup = msgspec.structs.replace(
-                setup, build=name, python=python, extras=build.extras, packages=build.packages
+                setup,
+                build=name,
+                python=self._facts["interpreter"],
+                extras=build.extras,
+                packages=build.packages,
             )
         is_kept = not request.options or (request.keeps_options and self.setup is not None)
         patterns = (

@@ -1,7 +1,4 @@
-"""`Disco`, a client of the cluster, and `result_iterator`.
-
-Pure: it does no I/O and reads no clock.
-"""
+"""`Disco`, a client of the cluster, and `result_iterator`."""
 
 import io
 import json

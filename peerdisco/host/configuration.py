@@ -9,7 +9,8 @@ for that option of jobs. Environment variables and the command line override bot
 import os
 import tomllib
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+
+import msgspec
 
 from peerdisco.errors import ConfigurationError
 from peerdisco_common.local_paths import is_windows
@@ -23,8 +24,7 @@ SET = "set"
 LABELS = "labels"
 
 
-@dataclass(frozen=True, slots=True)
-class FileSetting:
+class FileSetting(msgspec.Struct, frozen=True):
     """A configured value, with the path of the file that sets it."""
 
     value: str | int | float | bool

@@ -280,8 +280,7 @@ def _read_certificates(paths: list[str]) -> list[bytes]:
     """Return the distinct PEM certificates in these files and folders, skipping unreadable ones."""
     certificates: list[bytes] = []
     for path in map(Path, paths):
-        files = path.glob("*") if os.path.isdir(path) else [path]
-        for file in files:
+        for file in path.glob("*") if os.path.isdir(path) else [path]:
             with suppress(OSError):
                 certificates += _CERTIFICATE.findall(file.read_bytes())
     return list(dict.fromkeys(certificates))

@@ -1,1 +1,1 @@
-"""The daemon that runs on every machine. Start with `node.py`, which connects its components."""
+"""The daemon of every machine. Start with `assembly.py`, which connects its components."""

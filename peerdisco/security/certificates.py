@@ -31,7 +31,6 @@ from peerdisco.security.secrets import ClusterSecret, browser_key, node_id
 _EPOCH = dt.datetime.fromtimestamp(CERTIFICATES_BEGIN, dt.UTC)
 _EPOCH_OF_BROWSERS = dt.datetime(2019, 1, 1, tzinfo=dt.UTC)
 """Apple's browsers reject certificates issued after June 2019 and valid for over 825 days."""
-_FOR_EVER = dt.datetime(9999, 12, 31, tzinfo=dt.UTC)
 
 
 def host_name(node: str) -> str:
@@ -43,12 +42,11 @@ def authority_certificate(secret: ClusterSecret) -> x509.Certificate:
     """Return the certificate authority's certificate, which is identical on every node."""
     key = secret.authority_key
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"peerdisco {secret.cluster_id}")])
-    identifier = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
     return (
         _builder(name, name, key.public_key(), serial=1)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(_key_usage(authority=True), critical=True)
-        .add_extension(identifier, critical=False)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
         .sign(key, algorithm=None)
     )
 
@@ -136,7 +134,7 @@ def _builder(
         .public_key(key)
         .serial_number(serial)
         .not_valid_before(begins)
-        .not_valid_after(_FOR_EVER)
+        .not_valid_after(dt.datetime(9999, 12, 31, tzinfo=dt.UTC))
     )
 
 

@@ -110,8 +110,7 @@ def parse_token(text: str, prefix: str) -> Token:
         raise BadToken(
             f"invalid token: it lists {len(hosts)} addresses, at most {ADDRESSES_MAX} are allowed"
         )
-    addresses = tuple(parse_address(host, port) for host in hosts)
-    return Token(prefix, match[2], match[3], addresses)
+    return Token(prefix, match[2], match[3], tuple(parse_address(host, port) for host in hosts))
 
 
 def make_grant(secret: ClusterSecret, purpose: str, expires_at: float, nonce: bytes) -> str:

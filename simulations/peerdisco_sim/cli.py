@@ -7,9 +7,9 @@ from pathlib import Path
 import click
 from click.core import ParameterSource
 
+from peerdisco.host.hardware.allowance import allowed_cores
 from peerdisco_sim.campaign.campaign import (
     UNREACHED_SEEDS_MIN,
-    processors,
     run_campaign,
     scenario_runs,
     swarm_runs,
@@ -92,7 +92,7 @@ def run(
         swarm_runs(seed, seeds, duration_s=duration, nodes=nodes)
         if swarm
         else scenario_runs(scenario, seed, seeds, nodes),
-        processes=jobs or processors(),
+        processes=jobs or allowed_cores(),
         repeat_share=repeat,
         until=time.monotonic() + 60 * minutes,
         show=make_result_printer(only_failures=as_json),

@@ -8,7 +8,7 @@ from peerdisco_dht import Unavailable
 from peerdisco_dht.storage import _BlobSegmentStore
 from peerdisco_dht.tags import compaction, head
 from peerdisco_dht.tags.compaction import find_segments_to_merge
-from peerdisco_dht.tags.head import Entry, Item, Segment, TagHead
+from peerdisco_dht.tags.messages import Entry, Item, Segment, TagHead
 from tests.dht_storage.conftest import in_cluster
 
 pytestmark = pytest.mark.ci

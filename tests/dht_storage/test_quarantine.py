@@ -16,7 +16,8 @@ from peerdisco_dht.registers.value import (
     decode_value,
     encode_value,
 )
-from peerdisco_dht.tags.head import (
+from peerdisco_dht.tags.head import TagKind
+from peerdisco_dht.tags.messages import (
     Append,
     Compact,
     DeleteTag,
@@ -24,7 +25,6 @@ from peerdisco_dht.tags.head import (
     Entry,
     Segment,
     TagHead,
-    TagKind,
     Undelete,
 )
 from tests.dht_storage.collecting import LEASE_S, TRASH_S, collect, with_calendar

@@ -6,8 +6,8 @@ import pytest
 from peerdisco_common.codec import decode, encode
 from peerdisco_dht import Caller, Conflict, Denied, Limit, NoSuchTag, TokenKind
 from peerdisco_dht.registers.value import Change
-from peerdisco_dht.tags.head import (
-    HISTORY_MAX,
+from peerdisco_dht.tags.head import HISTORY_MAX, TagKind
+from peerdisco_dht.tags.messages import (
     Append,
     DeleteTag,
     EndQuarantine,
@@ -18,7 +18,6 @@ from peerdisco_dht.tags.head import (
     SetAttribute,
     SetToken,
     TagHead,
-    TagKind,
     Undelete,
 )
 from peerdisco_dht.tags.tokens import Claim, Secret, keep, may_read, may_write, reveal

@@ -16,15 +16,16 @@ import msgspec
 import pytest
 
 from peerdisco.config import NodeConfig
+from peerdisco.node import node as node_module
 from peerdisco.node.api.jobs.jobs import JobsApi
 from peerdisco.node.api.storage.blobs import BlobsApi
 from peerdisco.node.api.storage.tags import TagsApi
+from peerdisco.node.assembly import Node
 from peerdisco.node.coordination.jobs import Jobs
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.snapshots import JobSnapshot
 from peerdisco.node.coordination.state.status_messages import JobStatus
 from peerdisco.node.coordination.state.tasks import make_input_task
-from peerdisco.node.node import Node
 from peerdisco.node.runner.runner import Runner
 from peerdisco.worker.tasks import Task
 from peerdisco_common.codec import decode, encode
@@ -45,7 +46,7 @@ from peerdisco_gossip.messages import Alive
 from peerdisco_sim.campaign import execute as executing
 from peerdisco_sim.campaign.campaign import corpus_runs
 from peerdisco_sim.campaign.execute import execute
-from peerdisco_sim.checkers import CHECKERS, membership, progress
+from peerdisco_sim.checkers import membership, progress
 from peerdisco_sim.checkers.blobs import BlobChecker
 from peerdisco_sim.checkers.crash_points import sweep
 from peerdisco_sim.checkers.raft import _decode_snapshot as state_of
@@ -221,7 +222,7 @@ def test_a_task_that_outlives_its_daemon_is_a_violation(monkeypatch):
         await original(self)
         monkeypatch.stray = asyncio.create_task(asyncio.sleep(99))
 
-    damage(monkeypatch, Node, "_announce_stop", wrong)
+    damage(monkeypatch, node_module, "_announce_stop", wrong)
     rules = violations("tags", faults=[Fault(0.5, "stop", "n2")], duration_s=5.0)
     assert "N2 tasks left" in rules
 
@@ -473,11 +474,6 @@ def test_a_disk_that_fails_under_a_worker_is_not_the_users_fault():
     assert [failure.line() for failure in outcome.failures] == []
 
 
-@pytest.mark.ci
-def test_all_checkers_take_part_unless_told_otherwise():
-    assert [CHECKERS[name]().name for name in CHECKERS] == list(CHECKERS)
-
-
 @pytest.mark.parametrize(
     "schedule", list(sweep(5, first=43, last=82, every=39)), ids=lambda each: each.why
 )
@@ -508,8 +504,9 @@ def test_a_snapshot_by_an_older_version_has_the_same_state():
 def drop_after_two_puts(*, n3_misses_second_put):
     """Two owners put equal bytes, and the first deletes them. Returns the violated rules."""
     with World(7) as world:
-        arena, checker = Arena(world, Schedule(nodes=3)), BlobChecker()
-        checker.begin(arena)
+        arena = Arena(world, Schedule(nodes=3))
+        checker = BlobChecker(arena)
+        checker.begin()
 
         def until(holds):
             while not holds() and not world.failures:

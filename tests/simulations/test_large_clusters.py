@@ -86,7 +86,7 @@ class Large(Arena):
     def waiting_job(self):
         """Submit a job that gets no slot until `finish_job`."""
         for node in map(self.node, self.up):
-            node._members.paused = node._members.alive
+            node.members.paused = node.members.alive
         self.do(self.first.coordination.jobs.submit(small_pack("j")))
 
     def job_voters(self):
@@ -95,7 +95,7 @@ class Large(Arena):
 
     def finish_job(self):
         for node in map(self.node, self.up):
-            vars(node._members).pop("paused", None)
+            vars(node.members).pop("paused", None)
         assert JobPhase.READY is self.do(follow(self.first, "j")).status
 
     def request(self, replicas):

@@ -86,7 +86,7 @@ def test_a_job_that_lost_all_its_voters_is_shown_until_it_is_purged():
         spec = JobSpec("j", "ann", (StageSpec("map", Grouping.SPLIT),), (("raw://a",),), 1, PYTHON)
         for name in (*stores, *"xyz"):
             node = spread.node(name)
-            node._members.paused = node._members.alive  # so the job waits
+            node.members.paused = node.members.alive  # so the job waits
         done(
             spread,
             "x",

@@ -41,7 +41,7 @@ def observe(rows):
         name_of=lambda node_id: "n1",
         fail=lambda rule, *_: violations.append(rule),
     )
-    RegisterChecker().begin(arena)
+    RegisterChecker(arena).begin()
     return violations
 
 

@@ -138,7 +138,7 @@ async def test_a_read_only_session_sees_no_log_and_no_buttons(whole_node, monkey
     monkeypatch.setattr(NoLog, "recent", lambda _: (line,))
     monkeypatch.setattr("peerdisco_webui.pages.cluster.WAIT_S", 60)
     # An earlier test's answer may be fresh.
-    whole_node.do(whole_node.node._report_fetcher._requests.clear)
+    whole_node.do(whole_node.node.report_fetcher._requests.clear)
     policy = by_token({"reads": Access.READ, "manages": Access.ADMIN}.__getitem__)
     async with whole_node.client(whole_node.app(authorize=policy)) as web:
         for token, status in (("manages", 200), ("reads", 403)):

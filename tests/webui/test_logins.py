@@ -25,7 +25,7 @@ def clock(whole_node, monkeypatch):
     """Moves both of the node's clocks for logins ahead."""
     clock, node = Clock(), whole_node.node
     monkeypatch.setattr(node.api.tokens.logins, "_now", lambda: clock.now)
-    machine = replace(node._machine, wall_time=lambda: time.time() + clock.now)
+    machine = replace(node.machine, wall_time=lambda: time.time() + clock.now)
     monkeypatch.setattr(node.access, "_machine", machine)
     return clock
 

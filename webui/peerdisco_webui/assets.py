@@ -6,10 +6,11 @@ Every value is escaped unless a template says otherwise, and no template does.
 
 import hashlib
 import re
-from dataclasses import dataclass
 from functools import cached_property
 from importlib import resources
 from typing import TYPE_CHECKING
+
+import msgspec
 
 from peerdisco_common.urls import BLOB, TAG, blob_id, tag_name
 from peerdisco_webui import present
@@ -21,8 +22,7 @@ _TYPES = {"css": "text/css", "js": "text/javascript", "svg": "image/svg+xml", "t
 _IMPORT = re.compile(r'^(import\b[^";]*"\./[\w.-]+\.js)"', re.MULTILINE)
 
 
-@dataclass(frozen=True, slots=True)
-class StaticFile:
+class StaticFile(msgspec.Struct, frozen=True):
     """The content and the media type of a script, style sheet or other static file."""
 
     content: bytes

@@ -7,7 +7,8 @@ Pure: it does no I/O and reads no clock.
 
 import math
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+
+import msgspec
 
 from peerdisco_common.rest.activity import History, Point
 from peerdisco_common.units import size
@@ -21,8 +22,7 @@ The default is the shortest that fits the data.
 """
 
 
-@dataclass(frozen=True, slots=True)
-class Curve:
+class Curve(msgspec.Struct, frozen=True):
     """One curve of a chart.
 
     `line` and `area` are SVG paths, which have gaps at the time steps without data. `latest` is the
@@ -38,8 +38,7 @@ class Curve:
     peak: str
 
 
-@dataclass(frozen=True, slots=True)
-class Chart:
+class Chart(msgspec.Struct, frozen=True):
     """A chart whose curves share one vertical scale, from 0 to `top`."""
 
     title: str
@@ -49,8 +48,7 @@ class Chart:
     curves: tuple[Curve, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class _ChartSpec:
+class _ChartSpec(msgspec.Struct, frozen=True):
     """The specification of one chart.
 
     Attributes:
@@ -146,16 +144,17 @@ def _build_chart(
         if kind == "failed" and not any(values):  # a red line at zero would look like trouble
             line = area = ""
         is_current = ends[-1] >= steps - 1
-        curve = Curve(
-            label=label,
-            kind=kind,
-            line=line,
-            area=area,
-            latest=spec.format_value(values[-1]) if is_current else "",
-            mean=spec.format_value(sum(values) / len(values)),
-            peak=spec.format_value(max(values)),
+        curves.append(
+            Curve(
+                label=label,
+                kind=kind,
+                line=line,
+                area=area,
+                latest=spec.format_value(values[-1]) if is_current else "",
+                mean=spec.format_value(sum(values) / len(values)),
+                peak=spec.format_value(max(values)),
+            )
         )
-        curves.append(curve)
     return Chart(spec.title, spec.format_value(top), steps, minutes, tuple(curves))
 
 

@@ -6,7 +6,8 @@ As in Disco, an event is a line of text whose first word indicates its severity.
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+
+import msgspec
 
 from peerdisco_common.rest.errors import BadRequest
 from peerdisco_common.rest.jobs import EventView
@@ -36,8 +37,7 @@ def level_of(event: EventView) -> str:
     return _LEVEL_BY_PREFIX.get(event.text.partition(":")[0], "info")
 
 
-@dataclass(frozen=True, slots=True)
-class EventFilter:
+class EventFilter(msgspec.Struct, frozen=True):
     """Selects events by text (ignoring case), node and level; empty fields match everything."""
 
     text: str = ""

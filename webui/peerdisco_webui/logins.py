@@ -9,8 +9,8 @@ A link works only on the node that created it, so enforcing single use needs no 
 
 import base64
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 
+import msgspec
 from aiohttp import web
 
 from peerdisco_common.bounded import BoundedDict
@@ -27,8 +27,7 @@ EXPIRED_COOKIE_S = 7 * 86400.0
 _TOKEN_BYTES = 18
 
 
-@dataclass(slots=True)
-class _Link:
+class _Link(msgspec.Struct):
     created_at: float
     session: str
     life_s: float

@@ -7,13 +7,13 @@ the join. A chain of many joins therefore stays narrow.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+
+import msgspec
 
 from peerdisco_common.rest.jobs import PlanStepView
 
 
-@dataclass(frozen=True, slots=True)
-class TreeRow:
+class TreeRow(msgspec.Struct, frozen=True):
     """One row of a query plan's tree, which shows one step.
 
     Attributes:

@@ -3,8 +3,9 @@
 import datetime as dt
 import math
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from itertools import accumulate
+
+import msgspec
 
 from peerdisco_common.display import (
     bad_record_tally,
@@ -115,8 +116,7 @@ def hue(stage: int) -> int:
     return stage % HUES
 
 
-@dataclass(frozen=True, slots=True)
-class Piece:
+class Piece(msgspec.Struct, frozen=True):
     """One coloured segment of a progress bar, whose total width is BAR_WIDTH."""
 
     kind: str

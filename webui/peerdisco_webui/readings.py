@@ -9,12 +9,13 @@ import asyncio
 import logging
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Hashable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 
+import msgspec
 from aiohttp import web
 
-from peerdisco_common.background import Spawn, background
+from peerdisco_common.background import Spawn, background, loop_time
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.rest.errors import ApiError, Unavailable
 
@@ -43,9 +44,8 @@ class Reading[T]:
     took_s: float = 0.0
 
 
-@dataclass(slots=True)
-class _Entry:
-    latest: Reading[Any] = field(default_factory=Reading)
+class _Entry(msgspec.Struct):
+    latest: Reading[Any] = msgspec.field(default_factory=Reading)
     running: asyncio.Future[None] | None = None
 
 
@@ -103,7 +103,7 @@ class Readings:
         if fresh_for_s is not None:
             fresh_s = 0.0 if latest.value is None else fresh_for_s(latest.value)
         due = latest.began + latest.took_s + fresh_s
-        if entry.running is None and asyncio.get_running_loop().time() >= due:
+        if entry.running is None and loop_time() >= due:
             entry.running = self._spawn(_renew(entry, read))
         if entry.running is not None:
             await asyncio.wait([entry.running], timeout=wait_s)
@@ -112,8 +112,7 @@ class Readings:
 
 async def _renew(entry: _Entry, read: Callable[[], Awaitable[object]]) -> None:
     """Call `read`, and store its value or its error in the cache entry."""
-    now = asyncio.get_running_loop().time
-    began = now()
+    began = loop_time()
     value = None
     problem = None
     try:
@@ -126,4 +125,4 @@ async def _renew(entry: _Entry, read: Callable[[], Awaitable[object]]) -> None:
         problem = Unavailable(str(error) or "too few nodes respond")
     finally:
         entry.running = None
-    entry.latest = Reading(value, problem, began, now() - began)
+    entry.latest = Reading(value, problem, began, loop_time() - began)

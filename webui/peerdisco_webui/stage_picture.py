@@ -4,7 +4,8 @@ Pure: it does no I/O and reads no clock.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+
+import msgspec
 
 from peerdisco_common.display import many
 from peerdisco_common.rest.jobs import JobState, JobView, StageView
@@ -12,16 +13,14 @@ from peerdisco_common.units import size
 from peerdisco_webui.plan_tree import TreeRow
 
 
-@dataclass(frozen=True, slots=True)
-class Flow:
+class Flow(msgspec.Struct, frozen=True):
     """The label of an arrow between stages, and the records and bytes that have passed so far."""
 
     label: str
     lines: tuple[str, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Box:
+class Box(msgspec.Struct, frozen=True):
     """The box for one stage in a job's diagram, with the arrow for its output.
 
     Attributes:
@@ -35,8 +34,7 @@ class Box:
     output: Flow | None
 
 
-@dataclass(frozen=True, slots=True)
-class Picture:
+class Picture(msgspec.Struct, frozen=True):
     """The diagram of a job: the arrow for its input, and a box for each stage.
 
     The diagram of a query has no arrows. Any of its stages may read sources or pass rows on to a

@@ -8,7 +8,8 @@ rows: the tag `logs:a` and the folder `logs:2026:`.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+
+import msgspec
 
 from peerdisco_common.rest.space import TreePage, TreeRow
 from peerdisco_webui.ports import Tags
@@ -21,8 +22,7 @@ NAMES_PER_CALL = 200
 CALLS_MAX = 4
 
 
-@dataclass(frozen=True, slots=True)
-class Names:
+class Names(msgspec.Struct, frozen=True):
     """The names of the tags and folders at one level of the tag hierarchy.
 
     The listing is complete up to the name `end`, which is LAST if no more names follow.
@@ -35,7 +35,7 @@ class Names:
     names: Sequence[str] = ()
     end: str = ""
     missing: int = 0
-    only: Mapping[str, str] = field(default_factory=dict)
+    only: Mapping[str, str] = msgspec.field(default_factory=dict)
 
 
 async def list_level(tags: Tags, prefix: str, after: str) -> Names:

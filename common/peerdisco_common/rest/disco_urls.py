@@ -47,11 +47,8 @@ def disco_entry(host: str, entry: Sequence[str]) -> list[str]:
 
     The URLs of blobs point to `host`.
     """
-    names = {}
-    for url in entry:
-        alias = ALIAS.fullmatch(url)
-        if alias is not None:
-            names[alias["blob"]] = alias["name"]
+    aliases = filter(None, map(ALIAS.fullmatch, entry))
+    names = {alias["blob"]: alias["name"] for alias in aliases}
     urls = []
     for url in entry:
         blob = blob_id(url)

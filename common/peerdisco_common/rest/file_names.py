@@ -17,7 +17,6 @@ names an underscore may stand for any character.
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from functools import lru_cache
 from hashlib import blake2b
 from urllib.parse import quote, unquote
 
@@ -164,7 +163,7 @@ def file_name(entry: Sequence[str]) -> FileName | None:
     name, is_whole, _ = alias["name"].partition("$")
     if not alias["volume"].startswith(NAMED):
         return FileName(name, is_exact="_" not in name and len(name) < DISCO_NAME_MAX)
-    real = _unquoted(alias["volume"].removeprefix(NAMED))
+    real = unquote(alias["volume"].removeprefix(NAMED), errors="surrogateescape")
     if is_whole:
         return FileName(real)
     unit, first, last = (*name.rpartition(":")[2].split("-"), "0", "0")[:3]
@@ -259,11 +258,6 @@ def _volume(name: str) -> str:
         return NAMED + _QUOTED.sub(_quote_match, name)
     except UnicodeEncodeError:  # a lone surrogate: no file has one, but a program may pass it
         return NAMED + _QUOTED.sub(_quote_match, printable_name(name))
-
-
-@lru_cache(maxsize=1024)
-def _unquoted(text: str) -> str:
-    return unquote(text, errors="surrogateescape")
 
 
 def _quote_match(run: re.Match[str]) -> str:

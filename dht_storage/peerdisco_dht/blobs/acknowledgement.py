@@ -3,7 +3,8 @@
 import enum
 import hashlib
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+
+import msgspec
 
 from peerdisco_dht.ports import NodeId
 
@@ -24,8 +25,7 @@ class Durability(enum.StrEnum):
     """Every node of the replica set has a synced copy."""
 
 
-@dataclass(frozen=True, slots=True)
-class Targets:
+class Targets(msgspec.Struct, frozen=True):
     """The nodes that should receive a new blob, and how many must confirm it.
 
     Attributes:

@@ -299,8 +299,7 @@ class BlobStore:
                 new = self._leases.touch(new, max(lease, row.lease))
             await self._commit(blob, row, new)
             await self._record_sharers(blob, merged, row.pins, pins)
-            trashed = new.trashed is not None
-            return Stored(Copy.HELD, merged, replicas=replicas, trashed=trashed)
+            return Stored(Copy.HELD, merged, replicas=replicas, trashed=new.trashed is not None)
 
     async def pin(self, blob: str, pin: str) -> Stored:
         """Record an owner's claim (pin) on a local blob, which protects the blob from deletion.

@@ -7,8 +7,8 @@ and can then verify each chunk on its own, in any order and from any source.
 
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass
 
+import msgspec
 from blake3 import blake3
 
 from peerdisco_dht.errors import BadName
@@ -48,8 +48,7 @@ def partition_of_blob(blob: str) -> int:
     return partition_of_key(key_of_blob(blob))
 
 
-@dataclass(frozen=True, slots=True)
-class ChunkList:
+class ChunkList(msgspec.Struct, frozen=True):
     """A blob's size and the concatenated hashes of its 1 MiB chunks, which determine its ID."""
 
     size: int

@@ -6,7 +6,8 @@ the event loop, as for a small blob, which also reveals whether the copy is corr
 
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
-from dataclasses import dataclass
+
+import msgspec
 
 from peerdisco_dht.blobs.identity import CHUNK_BYTES, HASH_BYTES, ChunkList
 from peerdisco_dht.ports import FileRange, Movers, NodeId, Target, Writer
@@ -15,8 +16,7 @@ STEP_BYTES_MAX = 1 << 30
 """The most bytes in one request to a mover, because the request lists every chunk."""
 
 
-@dataclass(frozen=True, slots=True)
-class Steps:
+class Steps(msgspec.Struct, frozen=True):
     """Rate-limits a transfer by dividing it into steps of `size_bytes`.
 
     Before each step, the transfer awaits `wait` with the size of that step.
@@ -29,8 +29,7 @@ class Steps:
 UNPACED = Steps()
 
 
-@dataclass(slots=True)
-class FileWanted:
+class FileWanted(msgspec.Struct):
     """A request for direct access to the file in which an upload is being stored.
 
     A source normally yields bytes. It may yield this object instead, and the consumer then sets
@@ -41,8 +40,7 @@ class FileWanted:
     file: Writer | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Moved:
+class Moved(msgspec.Struct, frozen=True):
     """A notice that `size` more bytes of an upload were written directly to its file.
 
     `hashes` contains the hashes of these chunks. Only the blob's last chunk may be partial.
@@ -56,8 +54,7 @@ type Piece = bytes | FileWanted | Moved
 """An item from an upload's source. The source of a vital blob may yield only bytes."""
 
 
-@dataclass(frozen=True, slots=True)
-class BlobFile:
+class BlobFile(msgspec.Struct, frozen=True):
     """The file of a large blob on some node, which transfer processes can copy and verify."""
 
     movers: Movers

@@ -24,7 +24,9 @@ import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 
+from peerdisco_common.background import loop_time
 from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.grouping import group_pairs
 from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_dht.blobs.acknowledgement import QUORUM_COPIES
 from peerdisco_dht.blobs.blob_store import BlobStore
@@ -131,7 +133,7 @@ class Pinner:
 
     def forget_uploads(self) -> None:
         """Make tag writes pin all earlier uploads, because a collection may reduce their copies."""
-        self._forgot_at = asyncio.get_running_loop().time()
+        self._forgot_at = loop_time()
 
     async def finish_writes(self) -> None:
         """Wait for the tag writes in progress, and make later writes pin all earlier uploads."""
@@ -164,7 +166,7 @@ class Pinner:
         Raises NoSuchBlob if all nodes report that a blob is missing, and Unavailable if too few
         nodes respond. With `missing_ok`, a blob that no responding node has is skipped.
         """
-        since = max(asyncio.get_running_loop().time() - self._recent_s, self._forgot_at)
+        since = max(loop_time() - self._recent_s, self._forgot_at)
         wanted = []
         scarce: dict[str, int] = {}
         for blob in dict.fromkeys(blobs):
@@ -189,7 +191,7 @@ class Pinner:
 
         This neither searches for other copies nor waits for repair, since the caller has the data.
         """
-        began = asyncio.get_running_loop().time()
+        began = loop_time()
         alive = self._context.members.alive()
         replica_sets = {
             blob: self._context.layouts.replica_set(partition_of_blob(check_id(blob)))
@@ -234,8 +236,7 @@ class Pinner:
         nodes = [node.id for node in self._context.layouts.layout.nodes]
         all_nodes = tuple(dict.fromkeys([*self._context.members.alive(), *nodes]))
         blobs_by_node = dict.fromkeys(lacking, all_nodes)
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + REPLICATION_WAIT_S
+        deadline = loop_time() + REPLICATION_WAIT_S
         while True:
             # The copies are verified too: if the others were collected, nothing could replace one
             # that is silently corrupt.
@@ -261,7 +262,7 @@ class Pinner:
                 last = blob
             if not last or missing_ok:
                 return
-            if loop.time() >= deadline:
+            if loop_time() >= deadline:
                 raise Unavailable(
                     f"only one replica of {last} is left; retry after the cluster has made "
                     "another copy"
@@ -282,10 +283,9 @@ class Pinner:
         only one copy of a blob was requested, that copy counts as a quorum. The blobs that have
         recorded fewer copies than the default are added to `scarce`.
         """
-        blobs_by_node: dict[NodeId, list[str]] = {}
-        for blob, nodes in nodes_by_blob.items():
-            for node in nodes:
-                blobs_by_node.setdefault(node, []).append(blob)
+        blobs_by_node = group_pairs(
+            (node, blob) for blob, nodes in nodes_by_blob.items() for node in nodes
+        )
         responses = await ask_all(
             list(blobs_by_node),
             lambda node: self._pin_on_node(node, blobs_by_node[node], name, read=read),
@@ -335,8 +335,7 @@ class Pinner:
 
     async def _pin_one(self, blob: str, name: str, *, read: bool) -> Stored:
         try:
-            within_s = LONE_COPY_READ_S if read else 0.0
-            if not await self._verifier.may_count(blob, within_s=within_s):
+            if not await self._verifier.may_count(blob, within_s=LONE_COPY_READ_S if read else 0.0):
                 return Stored(Copy.MISSING)
             stored = await self._blob_store.pin(check_id(blob), name)
             if read and stored.copy is Copy.HELD:

@@ -20,8 +20,8 @@ import errno
 import logging
 from collections import deque
 from collections.abc import AsyncIterator, Callable
-from dataclasses import dataclass
 
+import msgspec
 from msgspec.structs import replace
 
 from peerdisco_dht.blobs.acknowledgement import Durability, Targets, choose_targets
@@ -52,8 +52,7 @@ UPLOADS_MAX = 128
 type _Results = asyncio.Queue[tuple[NodeId, Stored]]
 
 
-@dataclass(frozen=True, slots=True)
-class BlobInfo:
+class BlobInfo(msgspec.Struct, frozen=True):
     """The result of uploading a blob.
 
     Attributes:
@@ -67,8 +66,7 @@ class BlobInfo:
     copies: int
 
 
-@dataclass(frozen=True, slots=True)
-class PutOptions:
+class PutOptions(msgspec.Struct, frozen=True):
     """The options for uploading a blob.
 
     Attributes:

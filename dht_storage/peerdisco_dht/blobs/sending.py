@@ -140,10 +140,9 @@ class Sender:
         if throttle is not None:
             offer = replace(offer, step_bytes=throttle.step_bytes)
             self._paces[peer, offer.id] = partial(throttle.take, hurry=hurry)
-        timeout_s = self._context.config.transfer_timeout_s
         try:
             async with self._context.rpc.fetch(
-                peer, PULL, encode(offer), timeout=timeout_s
+                peer, PULL, encode(offer), timeout=self._context.config.transfer_timeout_s
             ) as pieces:
                 response = b"".join([piece async for piece in pieces])
                 return decode(response.lstrip(PROGRESS), Stored)

@@ -8,7 +8,8 @@ layout would move, and how far the draining of a node has progressed.
 
 import asyncio
 from collections.abc import Mapping
-from dataclasses import dataclass
+
+import msgspec
 
 from peerdisco_common.codec import Message
 from peerdisco_common.plural import plural
@@ -50,8 +51,7 @@ class NodeInventory(Message, frozen=True, array_like=True):
 COUNT = Method("dht/census", Nothing, NodeInventory)
 
 
-@dataclass(frozen=True, slots=True)
-class Inventory:
+class Inventory(msgspec.Struct, frozen=True):
     """The counts of stored blobs from all nodes of the cluster.
 
     Attributes:

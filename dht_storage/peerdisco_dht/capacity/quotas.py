@@ -15,9 +15,11 @@ import asyncio
 import enum
 import logging
 from collections.abc import Sequence
-from dataclasses import dataclass, field
 from itertools import islice
 
+import msgspec
+
+from peerdisco_common.background import loop_time
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht.blobs.identity import digest_of
 from peerdisco_dht.capacity.usage import Usage, UsageQuery, Used
@@ -89,26 +91,24 @@ class QuotaTable(Message, frozen=True, array_like=True):
     items: tuple[Quota, ...] = ()
 
 
-@dataclass(slots=True)
-class _Count:
+class _Count(msgspec.Struct):
     """A quota's last counted usage, plus the writes that this node has admitted since then."""
 
     used: Used
     bytes_since: int = 0
     tags_since: int = 0
-    blobs_since: dict[str, None] = field(default_factory=dict)
+    blobs_since: dict[str, None] = msgspec.field(default_factory=dict)
 
     def has(self, blob: str) -> bool:
         return blob in self.blobs_since or digest_of(blob) in self.used.ids
 
 
-@dataclass(slots=True)
-class _Counts:
+class _Counts(msgspec.Struct):
     """The latest usage counts of all quotas, with the time and duration of the count."""
 
     at: float
     took_s: float
-    of: dict[tuple[QuotaKind, str], _Count] = field(default_factory=dict)
+    of: dict[tuple[QuotaKind, str], _Count] = msgspec.field(default_factory=dict)
 
 
 class Quotas:
@@ -153,7 +153,7 @@ class Quotas:
 
         The result comes from a cache that is refreshed in the background, so it may be outdated.
         """
-        now = asyncio.get_running_loop().time()
+        now = loop_time()
         if self._read_at is None or now - self._read_at >= TABLE_AGE_S:
             is_first = self._read_at is None
             self._read_at = now
@@ -225,7 +225,7 @@ class Quotas:
 
         This waits for the result only if some quota has never been counted.
         """
-        now = asyncio.get_running_loop().time()
+        now = loop_time()
         counts = self._counts
         is_uncounted = counts is None or any(_key(quota) not in counts.of for quota in quotas)
         due = counts is None or now - counts.at >= _valid_for_s(counts.took_s)
@@ -237,8 +237,7 @@ class Quotas:
             await asyncio.wait([self._counting], timeout=self._waited_for_until - now)
 
     async def _count(self, quotas: Sequence[Quota]) -> None:
-        loop = asyncio.get_running_loop()
-        began = loop.time()
+        began = loop_time()
         before = self._counts.of if self._counts is not None else {}
         admitted = {
             key: (count.bytes_since, count.tags_since, len(count.blobs_since))
@@ -248,12 +247,12 @@ class Quotas:
             used = await self._usage.count([quota.query for quota in quotas])
         except StorageError as error:
             logger.warning(f"event=quotas_not_counted error={error}")
-            self._uncountable_until = loop.time() + _valid_for_s(loop.time() - began)
+            self._uncountable_until = loop_time() + _valid_for_s(loop_time() - began)
             if not isinstance(error, Unavailable):
                 # Drop the old counts: they only grow, and counting may never succeed again.
                 self._counts = None
             return
-        counts = _Counts(loop.time(), loop.time() - began)
+        counts = _Counts(loop_time(), loop_time() - began)
         for quota, usage in zip(quotas, used, strict=True):
             key = _key(quota)
             count = _Count(usage)

@@ -13,6 +13,7 @@ import enum
 import logging
 from collections.abc import Awaitable, Callable, Collection, Sequence
 
+from peerdisco_common.background import loop_time
 from peerdisco_common.codec import Message
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.messages import BATCH_MAX, Role, Where
@@ -98,7 +99,7 @@ class DiskSpace:
 
     async def measure(self) -> Space:
         """Return the disk's space, measuring it again if the last result may be outdated."""
-        now = asyncio.get_running_loop().time()
+        now = loop_time()
         self._requests += 1
         is_used_up = self.space.free < self._requests * FREE_BYTES_PER_REQUEST
         if is_used_up or now - self._asked_at >= AGE_S:
@@ -190,17 +191,16 @@ class Evictor:
 
     async def run(self) -> None:
         """Check the free space periodically, until cancelled."""
-        loop = asyncio.get_running_loop()
         while True:
             took_s = 0.0
             try:
                 is_low = (await self._disk_space.measure()).state is not SpaceState.OK
                 if is_low or not self._is_swept():
-                    began = loop.time()
+                    began = loop_time()
                     now = self._wall_time()
                     newest = now + self._lease_s - CACHE_IDLE_S if is_low else now
                     caches = await self._find_caches(newest)
-                    took_s = loop.time() - began
+                    took_s = loop_time() - began
                     await self._evict(caches, until_ok=is_low)
             except OSError as error:
                 logger.warning(f"event=eviction_interrupted error={error}")

@@ -10,10 +10,10 @@ import asyncio
 import heapq
 import math
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
 
 import msgspec
 
+from peerdisco_common.background import loop_time
 from peerdisco_dht.capacity.usage import BLOBS_MAX, Usage
 from peerdisco_dht.context import Background
 from peerdisco_dht.errors import Limit, StorageError, Unavailable
@@ -48,8 +48,7 @@ class Child(msgspec.Struct, frozen=True, gc=False):  # gc=False: there may be a 
     unknown: int
 
 
-@dataclass(frozen=True, slots=True)
-class Level:
+class Level(msgspec.Struct, frozen=True):
     """A folder's totals, and its direct children sorted both by name and by size."""
 
     total: Child
@@ -57,8 +56,7 @@ class Level:
     largest_first: Sequence[Child] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class Counted:
+class Counted(msgspec.Struct, frozen=True):
     """The last counted sizes for one folder of tags, and the progress of any recount.
 
     Attributes:
@@ -74,11 +72,10 @@ class Counted:
     problem: str
 
 
-@dataclass(slots=True)
-class _Count:
+class _Count(msgspec.Struct):
     """The cached folder sizes for one prefix, and the state of any recount in progress."""
 
-    levels: Mapping[str, Level] = field(default_factory=dict)
+    levels: Mapping[str, Level] = msgspec.field(default_factory=dict)
     began: float = 0.0
     ended: float = -math.inf
     fresh_s: float = 0.0
@@ -113,16 +110,15 @@ class TagTree:
         """
         if prefix:
             check_name(prefix)
-        loop = asyncio.get_running_loop()
         known = self._find_newest(prefix)
         own = self._counts.get(prefix)
         fresh_until = max(
             (count.fresh_until(fresh_factor) for count in (known, own) if count), default=0.0
         )
-        if (refresh or loop.time() >= fresh_until) and not (own and own.running):
+        if (refresh or loop_time() >= fresh_until) and not (own and own.running):
             own = self._start_count(prefix)
         if own is not None and own.running is not None:
-            own.asked_at = loop.time() + wait_s
+            own.asked_at = loop_time() + wait_s
             await asyncio.wait([own.running], timeout=wait_s)
         known = self._find_newest(prefix)
         error = own.error if own else None
@@ -134,7 +130,7 @@ class TagTree:
         level = known.levels.get(prefix) or Level(
             Child(prefix, is_folder=True, tags=0, bytes=0, unknown=0)
         )
-        return Counted(level, loop.time() - known.began, tags_read, str(error or ""))
+        return Counted(level, loop_time() - known.began, tags_read, str(error or ""))
 
     def _find_newest(self, prefix: str) -> _Count | None:
         """Return the newest finished count of tag sizes that includes the folder `prefix`.
@@ -194,16 +190,15 @@ class TagTree:
         count.fresh_s = share * (loop.time() - began)
 
 
-@dataclass(slots=True)
-class _Folder:
+class _Folder(msgspec.Struct):
     """The running totals of a folder or tag while its blobs are being counted."""
 
     name: str
     tags: int = 0
     bytes: int = 0
     unknown: int = 0
-    blobs: dict[str, None] = field(default_factory=dict)
-    children: list[Child] = field(default_factory=list)
+    blobs: dict[str, None] = msgspec.field(default_factory=dict)
+    children: list[Child] = msgspec.field(default_factory=list)
 
     def add(self, blob: str, size: int) -> None:
         if blob not in self.blobs:

@@ -10,6 +10,8 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
+import msgspec
+
 from peerdisco_common.prefixes import common_prefix
 from peerdisco_dht.blobs.bloom_filter import BloomFilter
 from peerdisco_dht.blobs.identity import digest_of, partition_of_blob
@@ -34,8 +36,7 @@ PAGE_BLOBS = 100_000
 """A page of tags ends early once they name more blobs than this."""
 
 
-@dataclass(frozen=True, slots=True)
-class UsageQuery:
+class UsageQuery(msgspec.Struct, frozen=True):
     """Selects the tags whose storage usage is counted.
 
     Attributes:
@@ -69,11 +70,10 @@ class Used:
     ids: BloomFilter = field(default_factory=BloomFilter, compare=False, repr=False)
 
 
-@dataclass(slots=True)
-class _UsageTally:
+class _UsageTally(msgspec.Struct):
     query: UsageQuery
     tags: int = 0
-    blobs: dict[str, None] = field(default_factory=dict)
+    blobs: dict[str, None] = msgspec.field(default_factory=dict)
 
     async def used(self, sizes: Mapping[str, int]) -> Used:
         used = Used(self.tags, len(self.blobs), ids=BloomFilter(len(self.blobs)))

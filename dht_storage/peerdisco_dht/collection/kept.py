@@ -6,7 +6,6 @@ from peerdisco_dht.collection.messages import Kept, Restorable
 
 REASONS_MAX = 30
 """Reasons can name tags and jobs. Further reasons are counted together."""
-OTHER_REASONS = "needed for other reasons"
 RESTORABLE_MAX = 10
 
 
@@ -15,7 +14,7 @@ def merge_kept(entries: Iterable[Kept]) -> tuple[Kept, ...]:
     totals: dict[str, Kept] = {}
     for entry in entries:
         has_room = entry.reason in totals or len(totals) < REASONS_MAX
-        reason = entry.reason if has_room else OTHER_REASONS
+        reason = entry.reason if has_room else "needed for other reasons"
         total = totals.get(reason, Kept(reason, 0, 0))
         totals[reason] = Kept(
             reason=reason,

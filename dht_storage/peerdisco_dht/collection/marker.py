@@ -11,9 +11,11 @@ has acknowledged all earlier messages, so a lost message can never make a blob a
 import functools
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+
+import msgspec
 
 from peerdisco_common.codec import BadMessage, decode
+from peerdisco_common.grouping import group_pairs
 from peerdisco_dht.blobs.identity import digest_of
 from peerdisco_dht.blobs.replica_sets import USUAL
 from peerdisco_dht.calls import Method, complete
@@ -45,8 +47,7 @@ TRIES_MAX = 3
 """Maximum number of attempts to mark, if the layout changes without moving any data."""
 
 
-@dataclass(frozen=True, slots=True)
-class References:
+class References(msgspec.Struct, frozen=True):
     """The blobs that one metadata record, such as a tag, protects from garbage collection.
 
     Attributes:
@@ -77,8 +78,7 @@ class Incomplete(Exception):
     """The mark phase could not read or report some metadata, so no blob may be deleted."""
 
 
-@dataclass(slots=True)
-class _Report:
+class _Report(msgspec.Struct):
     """The blob references that garbage collection has found, but not yet sent.
 
     They are grouped by the node that will receive them.
@@ -88,13 +88,13 @@ class _Report:
     participants: dict[NodeId, None]
     dry_run: bool
     now: bool
-    ids: dict[NodeId, list[bytes]] = field(default_factory=dict)
-    requested: dict[NodeId, list[tuple[bytes, int]]] = field(default_factory=dict)
-    owners: dict[str, None] = field(default_factory=dict)
+    ids: dict[NodeId, list[bytes]] = msgspec.field(default_factory=dict)
+    requested: dict[NodeId, list[tuple[bytes, int]]] = msgspec.field(default_factory=dict)
+    owners: dict[str, None] = msgspec.field(default_factory=dict)
     registers: int = 0
     references: int = 0
     restorable: tuple[Restorable, ...] = ()
-    in_use: dict[str, list[bytes]] = field(default_factory=dict)
+    in_use: dict[str, list[bytes]] = msgspec.field(default_factory=dict)
     in_use_count: int = 0
 
 
@@ -191,10 +191,11 @@ class Marker:
 
         This takes one call to each node.
         """
-        names_by_node: dict[NodeId, list[str]] = {}
-        for name, sets in quorum_sets.items():
-            for node in quorum.list_acceptors(sets):
-                names_by_node.setdefault(node, []).append(name)
+        names_by_node = group_pairs(
+            (node, name)
+            for name, sets in quorum_sets.items()
+            for node in quorum.list_acceptors(sets)
+        )
 
         async def peek(node: NodeId) -> dict[str, AcceptorResponse]:
             names = names_by_node[node]

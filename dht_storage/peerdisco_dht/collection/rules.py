@@ -58,14 +58,15 @@ Other ways in which a copy is deleted
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+import msgspec
+
 from peerdisco_dht.blobs.messages import BlobRow, Role, Trashed, Verdict, Where
 
 TRASH_S_LOW = 3600.0
 """While a node is low on space, this limits the time in the trash and between collections."""
 
 
-@dataclass(frozen=True, slots=True)
-class Generation:
+class Generation(msgspec.Struct, frozen=True):
     """The parameters of one garbage collection on one node.
 
     Attributes:

@@ -97,8 +97,12 @@ class Waivers:
 
     async def _send(self, nodes: Sequence[NodeId], request: Waive) -> list[NodeId]:
         """Send waivers to `nodes`, and return the nodes that have recorded them."""
-        timeout_s = self._context.config.transfer_timeout_s
-        call = partial(self._context.call, method=WAIVE, request=request, timeout_s=timeout_s)
+        call = partial(
+            self._context.call,
+            method=WAIVE,
+            request=request,
+            timeout_s=self._context.config.transfer_timeout_s,
+        )
         responses = await ask_all(nodes, call)
         return [node for node in nodes if isinstance(responses[node], Nothing)]
 

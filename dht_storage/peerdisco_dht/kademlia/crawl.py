@@ -10,8 +10,9 @@ The driver sends each `Query`, passes in the responses, and calls `tick` at `dea
 
 import enum
 from collections.abc import Sequence
-from dataclasses import dataclass
 from operator import attrgetter
+
+import msgspec
 
 from peerdisco_dht.kademlia.messages import Contact
 
@@ -49,15 +50,13 @@ _NEXT = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class Query:
+class Query(msgspec.Struct, frozen=True):
     """An instruction to ask `contact` which nodes are nearest to the lookup's key."""
 
     contact: Contact
 
 
-@dataclass(slots=True)
-class _Candidate:
+class _Candidate(msgspec.Struct):
     contact: Contact
     distance: int
     state: CandidateState = CandidateState.KNOWN

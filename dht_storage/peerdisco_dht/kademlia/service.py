@@ -13,8 +13,10 @@ import asyncio
 import logging
 import random
 from collections.abc import Sequence
-from dataclasses import dataclass
 
+import msgspec
+
+from peerdisco_common.background import loop_time
 from peerdisco_common.backoff import Backoff
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import BadMessage, decode, encode
@@ -58,8 +60,7 @@ REFRESHED_BUCKETS_MAX = 20
 type _Response = tuple[bytes, Datagram]
 
 
-@dataclass(frozen=True, slots=True)
-class LookupResult:
+class LookupResult(msgspec.Struct, frozen=True):
     """The nodes that store a key, as found by a Kademlia lookup.
 
     Attributes:
@@ -173,28 +174,27 @@ class Kademlia:
     async def _drive(
         self, crawl: Crawl, question: bytes, responses: asyncio.Queue[_Response]
     ) -> tuple[NodeId, ...]:
-        loop = asyncio.get_running_loop()
-        queries = crawl.start(loop.time())
+        queries = crawl.start(loop_time())
         while True:
             for query in queries:
                 self._send((query.contact.host, query.contact.port), question)
             if crawl.done:
                 return ()
             deadline = crawl.deadline
-            if deadline is not None and loop.time() >= deadline:
-                queries = crawl.tick(loop.time())
+            if deadline is not None and loop_time() >= deadline:
+                queries = crawl.tick(loop_time())
                 continue
             try:
                 async with asyncio.timeout_at(deadline):
                     key, response = await responses.get()
             except TimeoutError:
-                queries = crawl.tick(loop.time())
+                queries = crawl.tick(loop_time())
                 continue
             if isinstance(response, Holders):
                 return response.nodes
             queries = []
             if isinstance(response, Nodes):
-                queries = crawl.on_response(key, response.contacts, loop.time())
+                queries = crawl.on_response(key, response.contacts, loop_time())
 
     async def _ask_replicas(self, contact: Contact, key: bytes) -> Replicas | None:
         responses: asyncio.Queue[_Response] = asyncio.Queue()
@@ -317,5 +317,4 @@ class Kademlia:
         neighbours = await self.lookup(self._me)
         is_small = len(neighbours) < BUCKET_SIZE
         for low, high in () if is_small else self._table.ranges()[:REFRESHED_BUCKETS_MAX]:
-            key = self._rng.randint(low, high).to_bytes(KEY_BYTES, "big")
-            await self.lookup(key)
+            await self.lookup(self._rng.randint(low, high).to_bytes(KEY_BYTES, "big"))

@@ -23,7 +23,6 @@ import enum
 import sys
 from collections import Counter
 from collections.abc import Callable, Collection
-from dataclasses import dataclass
 
 import msgspec
 
@@ -337,8 +336,7 @@ Command = (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class LayoutChange:
+class LayoutChange(msgspec.Struct, frozen=True):
     """The result of applying a command to the storage layout.
 
     Attributes:
@@ -410,8 +408,9 @@ def change(layout: Layout, command: Command) -> LayoutChange:
 def _record_forgetting(layout: Layout, forgetting: Forgetting) -> LayoutChange:
     if forgetting.epoch != layout.epoch or layout.previous:
         return LayoutChange(layout, "the storage layout has changed")
-    epoch = layout.epoch + 1
-    return LayoutChange(msgspec.structs.replace(layout, epoch=epoch, forgetting=forgetting))
+    return LayoutChange(
+        msgspec.structs.replace(layout, epoch=layout.epoch + 1, forgetting=forgetting)
+    )
 
 
 def _request_register_replicas(layout: Layout, replicas: int) -> LayoutChange:

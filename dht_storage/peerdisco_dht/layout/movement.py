@@ -131,8 +131,4 @@ def _count_damaged_partitions(layout: Layout) -> tuple[int, int]:
 
 def shares_of(table: Sequence[Sequence[NodeId]]) -> dict[NodeId, int]:
     """Count the partitions that each node stores, given the replica set of every partition."""
-    counts: dict[NodeId, int] = {}
-    for replica_set in table:
-        for node in replica_set:
-            counts[node] = counts.get(node, 0) + 1
-    return counts
+    return Counter(node for replica_set in table for node in replica_set)

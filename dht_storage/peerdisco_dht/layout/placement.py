@@ -18,8 +18,9 @@ import functools
 import hashlib
 import math
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from itertools import pairwise
+
+import msgspec
 
 from peerdisco_dht.keys import PARTITION_BITS, PARTITIONS
 
@@ -36,8 +37,7 @@ Table = tuple[tuple[str, ...], ...]
 """The replica set of each partition, with its nodes in order of preference."""
 
 
-@dataclass(frozen=True, slots=True)
-class Candidate:
+class Candidate(msgspec.Struct, frozen=True):
     """A node to which partitions can be assigned.
 
     Attributes:

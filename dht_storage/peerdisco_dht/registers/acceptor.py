@@ -74,8 +74,11 @@ def mark(row: AcceptorRow, epoch: int) -> AcceptorRow:
     """
     if get_mark_epoch(row.promised):
         return row
-    promised = Ballot(row.promised.round + 1, f"{MARK}{epoch}")
-    return AcceptorRow(promised=promised, accepted=row.accepted, value=row.value)
+    return AcceptorRow(
+        promised=Ballot(row.promised.round + 1, f"{MARK}{epoch}"),
+        accepted=row.accepted,
+        value=row.value,
+    )
 
 
 def get_mark_epoch(promised: Ballot) -> int:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
-from peerdisco_common.background import try_set_result
+from peerdisco_common.background import loop_time, try_set_result
 from peerdisco_dht.calls import Method
 from peerdisco_dht.context import StorageContext
 from peerdisco_dht.layout.cache import QuorumSets
@@ -80,14 +80,13 @@ class Acceptors:
         responses: dict[NodeId, AcceptorResponse] = {}
         granted: list[NodeId] = []
         lost: list[NodeId] = []
-        loop = asyncio.get_running_loop()
         deadline = asyncio.timeout(None)
 
         def collect(node: NodeId, response: AcceptorResponse | None) -> bool:
             if response is not None:
                 responses[node] = response
                 if not response.granted and deadline.when() is None:
-                    deadline.reschedule(loop.time() + REFUSED_S)
+                    deadline.reschedule(loop_time() + REFUSED_S)
             if response is not None and response.granted:
                 granted.append(node)
             else:

@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections.abc import Collection, Mapping, Sequence
 
+from peerdisco_common.background import loop_time
 from peerdisco_common.backoff import Backoff
 from peerdisco_common.codec import BadMessage
 from peerdisco_dht.calls import complete
@@ -45,17 +46,16 @@ class CatchUp:
 
     async def run(self) -> None:
         """Compare registers after this node's start or another node's return, until cancelled."""
-        loop = asyncio.get_running_loop()
         backoff = Backoff(POLL_S, RETRY_S_MAX)
-        full_pass_at = loop.time()
+        full_pass_at = loop_time()
         due: set[int] = set()
         was_down: set[NodeId] = set()
         has_warned = False
         while True:
             await asyncio.sleep(backoff.next())
             down = {*self._context.layouts.list_down_nodes(self._context.members.usable())}
-            if loop.time() >= full_pass_at:
-                full_pass_at = loop.time() + FULL_PASS_S
+            if loop_time() >= full_pass_at:
+                full_pass_at = loop_time() + FULL_PASS_S
                 due = {*range(PARTITIONS)}
             elif returned := was_down - down:
                 due.update(self._list_own_share(returned, was_down | down))

@@ -21,6 +21,7 @@ import logging
 from collections.abc import Mapping, Sequence
 
 from peerdisco_common.codec import BadMessage, Message
+from peerdisco_common.grouping import group_pairs
 from peerdisco_dht.calls import NOTHING, Method, Nothing
 from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import Unavailable
@@ -248,10 +249,9 @@ async def fetch_register_names(
     `replica_sets` maps each partition to the nodes to ask. A node is asked about all of its
     partitions together.
     """
-    partitions_by_node: dict[NodeId, list[int]] = {}
-    for partition in sorted(replica_sets):
-        for node in replica_sets[partition]:
-            partitions_by_node.setdefault(node, []).append(partition)
+    partitions_by_node = group_pairs(
+        (node, partition) for partition in sorted(replica_sets) for node in replica_sets[partition]
+    )
     return await ask_all(
         list(partitions_by_node),
         lambda node: _fetch_all_pages(epochs, node, tuple(partitions_by_node[node]), timeout_s),

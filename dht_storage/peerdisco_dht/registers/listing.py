@@ -9,10 +9,10 @@ A listing is not a snapshot. It may or may not reflect names that are created or
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from itertools import chain
 from operator import attrgetter
 
+import msgspec
 from msgspec.structs import replace
 
 from peerdisco_common.codec import BadMessage, decode
@@ -35,8 +35,7 @@ SHARE_SLACK = 2
 """A node is first asked for this multiple of its usual share of a page, plus SHARE_MIN."""
 
 
-@dataclass(frozen=True, slots=True)
-class Page:
+class Page(msgspec.Struct, frozen=True):
     """One page of a listing of the names of replicated keys, such as tags.
 
     Attributes:

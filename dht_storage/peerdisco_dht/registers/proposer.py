@@ -41,8 +41,9 @@ Node c does not append y twice, because the value also records which operations 
 import asyncio
 from collections import OrderedDict, deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
 from typing import NamedTuple
+
+import msgspec
 
 from peerdisco_common.background import try_set_result
 from peerdisco_common.codec import BadMessage
@@ -108,9 +109,8 @@ class _Submission(NamedTuple):
     outcome: _Outcome
 
 
-@dataclass(slots=True)
-class _Queue:
-    waiting: deque[_Submission] = field(default_factory=deque)
+class _Queue(msgspec.Struct):
+    waiting: deque[_Submission] = msgspec.field(default_factory=deque)
     operation_count: int = 0
 
 
@@ -213,8 +213,7 @@ class Proposer:
                         _fail(outcome, str(error), unknown=error.unknown)
                     continue
                 for submitted, outcome in batch:
-                    results = tuple(next(responses) for _ in submitted)
-                    try_set_result(outcome, results)
+                    try_set_result(outcome, tuple(next(responses) for _ in submitted))
         finally:
             self._close_queue(name, queue, batch)
 
@@ -408,8 +407,11 @@ def _perform_all(
     if value.content is None:
         # The name may have belonged to a register whose tombstone is gone. Reusing that register's
         # version numbers would let an old conditional write succeed.
-        version = max(value.version, kind.first_version(forgetting.version))
-        value = DecodedValue(version=version, content=None, sessions=value.sessions)
+        value = DecodedValue(
+            version=max(value.version, kind.first_version(forgetting.version)),
+            content=None,
+            sessions=value.sessions,
+        )
     responses = []
     for operation in operations:
         if is_late(operation, forgetting):
@@ -446,8 +448,7 @@ def _to_response(outcome: _Outcome | SubmitResponse) -> SubmitResponse:
     return SubmitResponse(items=outcome.result())
 
 
-@dataclass(frozen=True, slots=True)
-class Promise:
+class Promise(msgspec.Struct, frozen=True):
     """The result of Paxos phase one, which entitles this node to propose one value for a key.
 
     Attributes:

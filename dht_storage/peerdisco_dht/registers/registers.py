@@ -5,7 +5,8 @@ explains the protocol.
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
+
+import msgspec
 
 from peerdisco_common.codec import encode
 from peerdisco_dht.errors import Forgotten
@@ -19,8 +20,7 @@ PREFIX = "r/"
 """The names of plain registers have this prefix, so that they never collide with those of tags."""
 
 
-@dataclass(frozen=True, slots=True)
-class Versioned:
+class Versioned(msgspec.Struct, frozen=True):
     """The value of a replicated key, and a version number that increases with every change."""
 
     version: int

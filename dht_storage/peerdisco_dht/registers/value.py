@@ -11,7 +11,6 @@ the change also recognizes the retry.
 
 from bisect import bisect
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Protocol
 
 import msgspec
@@ -42,8 +41,7 @@ REFUSALS_MAX = 32
 """How many refused operations of a session are remembered, to recognize their retries."""
 
 
-@dataclass(frozen=True, slots=True)
-class Change:
+class Change(msgspec.Struct, frozen=True):
     """The decision that an action replaces the content of a replicated key.
 
     Attributes:
@@ -57,15 +55,13 @@ class Change:
     quiet: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class NoChange:
+class NoChange(msgspec.Struct, frozen=True):
     """The decision that an action succeeds and returns `output`, without changing its key."""
 
     output: bytes = b""
 
 
-@dataclass(frozen=True, slots=True)
-class Refuse:
+class Refuse(msgspec.Struct, frozen=True):
     """The decision that an action is rejected, for example because its precondition is false.
 
     Attributes:
@@ -117,8 +113,7 @@ class Kind(Protocol):
         """
 
 
-@dataclass(frozen=True, slots=True)
-class DecodedValue:
+class DecodedValue(msgspec.Struct, frozen=True):
     """A replicated key's version, decoded content and record of recent operations."""
 
     version: int

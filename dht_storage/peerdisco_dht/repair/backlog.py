@@ -171,13 +171,12 @@ class Backlog:
     def progress(self, now: float) -> RepairProgress:
         """Return how many blob transfers are done and how many are left, and their speed."""
         elapsed_s = (now if self._known else self._latest) - self._began
-        speed = self._bytes_sent / elapsed_s if elapsed_s > 0 else 0.0
         return RepairProgress(
             blobs_left=len(self._known),
             bytes_left=self._bytes_left,
             blobs_sent=self._blobs_sent,
             bytes_sent=self._bytes_sent,
-            bytes_per_s=speed,
+            bytes_per_s=self._bytes_sent / elapsed_s if elapsed_s > 0 else 0.0,
         )
 
     def _enter(self, transfer: Transfer) -> None:

@@ -2,7 +2,8 @@
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+
+import msgspec
 
 from peerdisco_common.background import each
 from peerdisco_common.codec import BadMessage
@@ -17,8 +18,7 @@ from peerdisco_dht.repair.missing import CHECK
 RESPONSE_TIMEOUT_S = 2.0
 
 
-@dataclass(frozen=True, slots=True)
-class Copies:
+class Copies(msgspec.Struct, frozen=True):
     """How many copies of some blobs exist, and how many there should be.
 
     Attributes:

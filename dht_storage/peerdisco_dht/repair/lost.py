@@ -10,12 +10,12 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
 from heapq import nsmallest
 
+import msgspec
 from msgspec.structs import replace
 
-from peerdisco_common.background import each, set_within
+from peerdisco_common.background import each, loop_time, set_within
 from peerdisco_common.backoff import Backoff
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht.blobs.messages import BATCH_MAX
@@ -64,8 +64,7 @@ class Findings(Message, frozen=True, array_like=True):
     given_up: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class Loss:
+class Loss(msgspec.Struct, frozen=True):
     """The lost blobs of one tag: their number, the first ID, and the number of all its blobs."""
 
     count: int
@@ -73,8 +72,7 @@ class Loss:
     total: int
 
 
-@dataclass(slots=True)
-class CheckedTags:
+class CheckedTags(msgspec.Struct):
     """The result of checking some tags.
 
     Attributes:
@@ -83,7 +81,7 @@ class CheckedTags:
         next: The name after which the next page begins, or None after the last page.
     """
 
-    losses: dict[str, Loss] = field(default_factory=dict)
+    losses: dict[str, Loss] = msgspec.field(default_factory=dict)
     is_complete: bool = True
     next: str | None = None
 
@@ -174,12 +172,11 @@ class LostBlobs:
             before = down
 
     async def _search_while_first(self) -> None:
-        loop = asyncio.get_running_loop()
         stored = await self._registers.read(REGISTER)
         findings = self.findings = decode(stored.value, Findings) if stored else Findings()
         backoff = Backoff(INTERVAL_S, RETRY_S_MAX)
         while self._is_first():
-            began = loop.time()
+            began = loop_time()
             given_up = len(self._context.layouts.layout.lost)
             if self._due.is_set() or findings.given_up != given_up:
                 findings = await self._save(replace(findings, is_searching=True, given_up=given_up))
@@ -189,7 +186,7 @@ class LostBlobs:
             if not findings.is_searching:
                 backoff.reset()
             pause_s = backoff.next() if findings.is_searching else RECHECK_S
-            await set_within(self._due, max(pause_s, RECHECK_PAUSE * (loop.time() - began)))
+            await set_within(self._due, max(pause_s, RECHECK_PAUSE * (loop_time() - began)))
 
     async def _save(self, findings: Findings) -> Findings:
         if findings != self.findings:

@@ -13,9 +13,12 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 
+import msgspec
+
+from peerdisco_common.background import loop_time
 from peerdisco_common.backoff import Backoff
+from peerdisco_common.grouping import group_pairs
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.identity import partition_of_blob
 from peerdisco_dht.blobs.messages import BATCH_MAX, CheckRequest, Held, Where
@@ -66,8 +69,7 @@ async def request_search(context: StorageContext) -> None:
             context.background.start(retry(silent))
 
 
-@dataclass(slots=True)
-class LostCopy:
+class LostCopy(msgspec.Struct):
     """A copy that this node has lost. It is *handed over* once a holder knows of the loss."""
 
     backoff: Backoff
@@ -100,10 +102,9 @@ class MissingCopies:
 
     async def run(self) -> None:
         """Ask other nodes to replace the lost copies, retrying with backoff, until cancelled."""
-        loop = asyncio.get_running_loop()
         while True:
             self._due.clear()
-            now = loop.time()
+            now = loop_time()
             for blob, copy in list(self._lost.items()):
                 if copy.is_handed_over and copy.due <= now:
                     del self._lost[blob]
@@ -189,7 +190,7 @@ class MissingCopies:
         await self._report_no_copy(nowhere)
         if any(node.id not in alive for node in self._context.layouts.layout.nodes):
             silent.update(nowhere)  # A node that is down may return with a copy.
-        now = asyncio.get_running_loop().time()
+        now = loop_time()
         for blob in blobs:
             copy = self._lost.pop(blob)
             holders = held.get(blob) or held_elsewhere.get(blob, [])
@@ -226,11 +227,12 @@ class MissingCopies:
 
         Returns the nodes that have each blob, and the blobs for which some node did not respond.
         """
-        blobs_by_node: dict[NodeId, list[str]] = {}
-        for blob, nodes in nodes_by_blob.items():
-            for node in nodes:
-                if node != self._context.me:
-                    blobs_by_node.setdefault(node, []).append(blob)
+        blobs_by_node = group_pairs(
+            (node, blob)
+            for blob, nodes in nodes_by_blob.items()
+            for node in nodes
+            if node != self._context.me
+        )
         responses = await self._peers.ask_all(
             list(blobs_by_node),
             lambda node: self._context.call(

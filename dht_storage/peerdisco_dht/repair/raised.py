@@ -14,12 +14,12 @@ Floors are saved, and all of a tag's nodes do this work, so a crash does not los
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
 from typing import NamedTuple
 
+import msgspec
 from msgspec.structs import replace
 
-from peerdisco_common.background import set_within
+from peerdisco_common.background import loop_time, set_within
 from peerdisco_common.backoff import Backoff
 from peerdisco_common.codec import BadMessage, decode
 from peerdisco_dht.blobs.acknowledgement import Durability
@@ -39,7 +39,7 @@ from peerdisco_dht.registers.watching import Watch
 from peerdisco_dht.repair.backlog import RepairProgress
 from peerdisco_dht.repair.requests import ReplicaRequests
 from peerdisco_dht.repair.rules import is_at_risk
-from peerdisco_dht.tags.head import TagHead
+from peerdisco_dht.tags.messages import TagHead
 from peerdisco_dht.tags.tags import PREFIX
 
 logger = logging.getLogger(__name__)
@@ -67,8 +67,7 @@ class TagSettings(NamedTuple):
     promised: int
 
 
-@dataclass(slots=True)
-class _Pending:
+class _Pending(msgspec.Struct):
     """The progress of one increase.
 
     Attributes:
@@ -146,8 +145,7 @@ class RaisedTags:
 
     def _on_tag(self, tag: str, settings: TagSettings | None, exists: bool) -> None:
         replicas = settings.replicas if settings else USUAL
-        floor = self._floors.get(tag, USUAL)
-        if exists and self._count(replicas) > self._count(floor):
+        if exists and self._count(replicas) > self._count(self._floors.get(tag, USUAL)):
             pending = self._pending.get(tag)
             if pending is None or replicas != pending.replicas:
                 self._begin(tag, replicas)
@@ -172,17 +170,16 @@ class RaisedTags:
         return any(node in alive or layout.node(node) is None for node in pending.unaware)
 
     async def _send_increases(self) -> None:
-        loop = asyncio.get_running_loop()
         await self._context.background.started.wait()
         while True:
             self._send_due.clear()
             for tag, pending in list(self._pending.items()):
-                if pending.due <= loop.time() and self._can_proceed(pending):
+                if pending.due <= loop_time() and self._can_proceed(pending):
                     try:
                         await self._send(tag, pending)
                     except (StorageError, OSError, BadMessage) as error:
                         logger.info(f"event=replica_request_failed {tag=} {error=}")
-                    pending.due = loop.time() + pending.backoff.next()
+                    pending.due = loop_time() + pending.backoff.next()
             if self._pending:
                 await set_within(self._send_due, WATCH_S)
             else:

@@ -24,7 +24,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from peerdisco_common.background import set_within
+from peerdisco_common.background import loop_time, set_within
 from peerdisco_common.codec import BadMessage
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.identity import key_of_blob, partition_of_blob
@@ -126,7 +126,7 @@ class Repair:
                 group.create_task(self._send_transfers())
 
     def progress(self) -> RepairProgress:
-        now = asyncio.get_running_loop().time()
+        now = loop_time()
         progress = self._core.report(self._backlog.progress(now), now)
         progress = replace(
             progress,
@@ -158,7 +158,7 @@ class Repair:
         if (row := self._blob_store.row(blob)) is not None:
             copies = len(self._replica_sets.nodes(blob, previous))
             wanted = len(self._list_replicas(blob, row))
-            self._core.expect_shortage(blob, copies, wanted, asyncio.get_running_loop().time())
+            self._core.expect_shortage(blob, copies, wanted, loop_time())
             self._recheck_due.set()
             self.missing.news.set()
 
@@ -213,28 +213,27 @@ class Repair:
             faulty=tuple(node for node in unusable if node in faults),
             usable_count=len(layout.placement.candidates()) - len(unusable),
         )
-        if self._core.observe(view, asyncio.get_running_loop().time()):
+        if self._core.observe(view, loop_time()):
             self._scan_due.set()
         if self._core.has_action(Action.CHECK):
             self._recheck_due.set()
 
     async def _scan_periodically(self) -> None:
-        loop = asyncio.get_running_loop()
         config = self._context.config
         is_periodic = True
         while True:
             self._observe()
             self._scan_due.clear()
-            began = loop.time()
+            began = loop_time()
             # A change of the storage nodes destroys no replica, so its scan skips the caches.
             await self._scan(caches=is_periodic)
-            rest_s = min(SCAN_PAUSE * (loop.time() - began), SCAN_PAUSE_S_MAX)
+            rest_s = min(SCAN_PAUSE * (loop_time() - began), SCAN_PAUSE_S_MAX)
             await set_within(self._scan_due, max(config.repair_interval_s, rest_s))
             await asyncio.sleep(config.retry_s)
             is_periodic = not self._scan_due.is_set()
 
     async def _scan(self, *, caches: bool) -> None:
-        self._core.begin_scan(asyncio.get_running_loop().time())
+        self._core.begin_scan(loop_time())
         after = ""
         # The scan goes on however many transfers wait, because a blob's last copy may come later.
         while rows := self._blob_store.scan(after, BATCH_MAX):
@@ -246,24 +245,23 @@ class Repair:
         self._core.end_scan()
 
     async def _recheck(self) -> None:
-        loop = asyncio.get_running_loop()
         core = self._core
-        poll_at = loop.time() + POLL_S_MIN
-        slow_poll_at = loop.time() + SLOW_POLL_S
+        poll_at = loop_time() + POLL_S_MIN
+        slow_poll_at = loop_time() + SLOW_POLL_S
         while True:
-            await set_within(self._recheck_due, min(poll_at, slow_poll_at) - loop.time())
+            await set_within(self._recheck_due, min(poll_at, slow_poll_at) - loop_time())
             await asyncio.sleep(self._context.config.retry_s)  # Uploads finish, and news piles up.
             self._recheck_due.clear()
             await self._confirm(core.take_new(ROUND_MAX))
             await self._check_blobs(core.take_due(ROUND_MAX))
-            if (began := loop.time()) >= poll_at:
+            if (began := loop_time()) >= poll_at:
                 # The end of a queued transfer will update its blob's record.
                 await self._check_blobs(core.list_polled(ROUND_MAX, skip=self._backlog))
-                pause_s = max(POLL_S_MIN, POLL_PAUSE * (loop.time() - began))
-                poll_at = loop.time() + min(pause_s, POLL_S_MAX)
-            if loop.time() >= slow_poll_at:
+                pause_s = max(POLL_S_MIN, POLL_PAUSE * (loop_time() - began))
+                poll_at = loop_time() + min(pause_s, POLL_S_MAX)
+            if loop_time() >= slow_poll_at:
                 await self._check_blobs(core.list_waiting(BATCH_MAX))
-                slow_poll_at = loop.time() + SLOW_POLL_S
+                slow_poll_at = loop_time() + SLOW_POLL_S
 
     # Checking blobs.
 
@@ -307,7 +305,7 @@ class Repair:
             else:
                 self._core.forget(blob)
         self._observe()
-        began = self._core.begin_check(asyncio.get_running_loop().time())
+        began = self._core.begin_check(loop_time())
         checks = await self._ask_holders(rows)
         self._announce_displaced(checks)
         news: dict[NodeId, list[str]] = {}
@@ -419,7 +417,7 @@ class Repair:
     # Sending copies.
 
     def _queue(self, transfers: Iterable[Transfer]) -> None:
-        now = asyncio.get_running_loop().time()
+        now = loop_time()
         for transfer in transfers:
             if not self._backlog.add(transfer, now):
                 self._poll_later(transfer.blob)
@@ -440,7 +438,7 @@ class Repair:
     async def _wait_or_take_over(self) -> None:
         """Wait until there is a blob to send, or help other nodes with the blobs they must send."""
         retry_s = self._context.config.retry_s
-        checked_before = asyncio.get_running_loop().time() - 2 * retry_s
+        checked_before = loop_time() - 2 * retry_s
         if blobs := self._core.take_over(checked_before, TAKEN_OVER):
             await self._check_blobs(blobs, take_over=True)
         elif self._core.has_action(Action.TAKE_OVER):
@@ -486,7 +484,7 @@ class Repair:
     def _finish_transfer(self, transfer: Transfer, stored: Stored) -> None:
         blob = transfer.blob
         sent = stored.copy is Copy.HELD
-        now = asyncio.get_running_loop().time()
+        now = loop_time()
         self._backlog.finish(transfer, now, sent=sent, failed=stored.copy is Copy.FAILED)
         self.sent_bytes += transfer.size if sent else 0
         logger.debug(f"event=repaired {blob=} node={transfer.node} {stored.copy=}")

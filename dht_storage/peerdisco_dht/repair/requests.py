@@ -18,6 +18,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 import msgspec
 
+from peerdisco_common.grouping import group_pairs
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.identity import partition_of_blob
 from peerdisco_dht.blobs.leases import Leases
@@ -29,7 +30,8 @@ from peerdisco_dht.errors import StorageError, Unavailable
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.repair.missing import CHECK
-from peerdisco_dht.tags.head import Segment, TagHead, segments
+from peerdisco_dht.tags.head import segments
+from peerdisco_dht.tags.messages import Segment, TagHead
 
 logger = logging.getLogger(__name__)
 
@@ -191,10 +193,11 @@ class ReplicaRequests:
         return msgspec.structs.replace(head, items=tuple(items))
 
     async def _notify_replicas(self, blobs: Sequence[str], replicas: int) -> None:
-        blobs_by_node: dict[NodeId, list[str]] = {}
-        for blob in blobs:
-            for replica in self._context.layouts.replica_set(partition_of_blob(blob)):
-                blobs_by_node.setdefault(replica, []).append(blob)
+        blobs_by_node = group_pairs(
+            (replica, blob)
+            for blob in blobs
+            for replica in self._context.layouts.replica_set(partition_of_blob(blob))
+        )
 
         async def notify(node: NodeId) -> None:
             for start in range(0, len(blobs_by_node[node]), BATCH_MAX):

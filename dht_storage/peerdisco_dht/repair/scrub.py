@@ -17,7 +17,7 @@ from contextlib import suppress
 
 import msgspec
 
-from peerdisco_common.background import set_within
+from peerdisco_common.background import loop_time, set_within
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht.blobs.blob_store import SET_ASIDE, BlobStore
 from peerdisco_dht.blobs.identity import CHUNK_BYTES, ChunkList, is_id
@@ -136,17 +136,16 @@ class Scrub:
 
     async def _run_pass(self) -> None:
         """Verify all copies after the saved position, and finish the pass."""
-        loop = asyncio.get_running_loop()
         if self.state.running is None:
             self._update_state(running=ScrubPass(self._context.wall_time()), after="")
-        saved_at = loop.time()
+        saved_at = loop_time()
         while rows := self._blob_store.scan(self.state.after, PAGE_ROWS):
             for blob, row in rows:
                 if row.where is not Where.NOWHERE:
                     await self._check(blob)
                 self._update_state(after=blob)
-                if loop.time() - saved_at >= SAVE_INTERVAL_S:
-                    saved_at = loop.time()
+                if loop_time() - saved_at >= SAVE_INTERVAL_S:
+                    saved_at = loop_time()
                     await self._save()
             await asyncio.sleep(0)
         await self._delete_replaced_copies()

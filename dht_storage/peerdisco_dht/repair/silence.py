@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
+from peerdisco_common.background import loop_time
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import Unavailable
@@ -36,13 +37,12 @@ class SilentPeers:
             raise TimeoutError(f"{peer} does not respond")
         if peer in self._is_on_trial:
             self._is_on_trial[peer] = True
-        loop = asyncio.get_running_loop()
-        slow_at = loop.time() + TIMEOUT_SHARE * self._context.config.call_timeout_s
+        slow_at = loop_time() + TIMEOUT_SHARE * self._context.config.call_timeout_s
         has_timed_out = False
         try:
             return await ask(peer)
         except OSError:
-            has_timed_out = loop.time() >= slow_at
+            has_timed_out = loop_time() >= slow_at
             raise
         finally:
             self._is_on_trial.pop(peer, None)

@@ -17,18 +17,8 @@ from peerdisco_dht.context import Background
 from peerdisco_dht.errors import StorageError, Unavailable
 from peerdisco_dht.registers.messages import Operation
 from peerdisco_dht.registers.router import Router
-from peerdisco_dht.tags.head import (
-    SEGMENT_CHARACTERS_MAX,
-    SEGMENT_ENTRIES_MAX,
-    TAIL_MAX,
-    Compact,
-    Entry,
-    Item,
-    Segment,
-    SegmentContent,
-    TagHead,
-    Urls,
-)
+from peerdisco_dht.tags.head import SEGMENT_CHARACTERS_MAX, SEGMENT_ENTRIES_MAX, TAIL_MAX
+from peerdisco_dht.tags.messages import Compact, Entry, Item, Segment, SegmentContent, TagHead, Urls
 from peerdisco_dht.tags.tags import SEGMENT_BYTES_MAX, TAIL_CHARACTERS_MAX, SegmentStore
 
 logger = logging.getLogger(__name__)

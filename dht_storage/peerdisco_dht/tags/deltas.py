@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from peerdisco_dht.pacing import in_steps
-from peerdisco_dht.tags.head import Range, Urls
+from peerdisco_dht.tags.messages import Range, Urls
 
 RANGES_MAX = 8192
 """If a difference needs more ranges than this, as after a shuffle, the full list is kept."""
@@ -59,8 +59,5 @@ class Rewinder:
             self._window = self._window[slice(*ranges[0])]
             return
         source = (*removed, *self.entries)
-        entries: list[Urls] = []
-        for start, stop in ranges:
-            entries += source[start:stop]
-        self._entries = entries
-        self._window = range(len(entries))
+        self._entries = [entry for start, stop in ranges for entry in source[start:stop]]
+        self._window = range(len(self._entries))

@@ -11,7 +11,8 @@ from collections.abc import Callable
 from peerdisco_common.codec import encode
 from peerdisco_dht.registers.messages import Operation, RegisterValue, Result
 from peerdisco_dht.registers.router import Router
-from peerdisco_dht.tags.head import EndQuarantine, TagHead, is_over, open_content
+from peerdisco_dht.tags.head import is_over, open_content
+from peerdisco_dht.tags.messages import EndQuarantine, TagHead
 
 
 class Quarantine:

@@ -18,10 +18,10 @@ anyway. Tokens should therefore be hard to guess.
 
 import enum
 import hmac
-from dataclasses import dataclass
 from hashlib import blake2b
 from typing import Protocol
 
+import msgspec
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
@@ -42,8 +42,7 @@ class TokenKind(enum.StrEnum):
     WRITE = "write"
 
 
-@dataclass(frozen=True, slots=True)
-class Caller:
+class Caller(msgspec.Struct, frozen=True):
     """The identity and credentials of whoever requests an operation on a tag.
 
     Attributes:

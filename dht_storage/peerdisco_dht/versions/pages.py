@@ -15,7 +15,7 @@ from peerdisco_dht.errors import StorageError, Unavailable
 from peerdisco_dht.registers.messages import Operation
 from peerdisco_dht.registers.router import Router
 from peerdisco_dht.tags.compaction import READ_S
-from peerdisco_dht.tags.head import KeptVersion, LogPage, TagHead, VersionLog
+from peerdisco_dht.tags.messages import KeptVersion, LogPage, TagHead, VersionLog
 from peerdisco_dht.tags.tags import SEGMENT_BYTES_MAX, SegmentStore
 from peerdisco_dht.versions.rules import AddPage, estimate_bytes, is_kept
 

@@ -9,7 +9,8 @@ read the register again, and found the version gone.
 
 import logging
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
+
+import msgspec
 
 from peerdisco_common.codec import encode
 from peerdisco_dht.blobs.replica_sets import replicas_of
@@ -18,7 +19,8 @@ from peerdisco_dht.context import StorageContext
 from peerdisco_dht.pacing import in_steps
 from peerdisco_dht.registers.messages import Operation
 from peerdisco_dht.registers.router import Router
-from peerdisco_dht.tags.head import KeptVersion, TagHead, VersionLog, open_content, segments
+from peerdisco_dht.tags.head import open_content, segments
+from peerdisco_dht.tags.messages import KeptVersion, TagHead, VersionLog
 from peerdisco_dht.tags.tags import Tags
 from peerdisco_dht.versions.pages import Pages
 from peerdisco_dht.versions.rules import Expire, Release
@@ -26,8 +28,7 @@ from peerdisco_dht.versions.rules import Expire, Release
 logger = logging.getLogger(__name__)
 
 
-@dataclass(slots=True)
-class KeptBlobs:
+class KeptBlobs(msgspec.Struct):
     """The blobs that garbage collection must keep for the earlier versions of a tag.
 
     Attributes:
@@ -36,8 +37,8 @@ class KeptBlobs:
         replaced_at: The wall time of the latest change that removed one of these blobs, or 0.
     """
 
-    blobs: list[str] = field(default_factory=list)
-    vital: list[str] = field(default_factory=list)
+    blobs: list[str] = msgspec.field(default_factory=list)
+    vital: list[str] = msgspec.field(default_factory=list)
     replaced_at: float = 0.0
 
 

@@ -18,6 +18,10 @@ from peerdisco_dht.tags.head import (
     HISTORY_MAX,
     LIMIT,
     NO_SUCH_TAG,
+    TagKind,
+    count,
+)
+from peerdisco_dht.tags.messages import (
     Action,
     Append,
     Comparison,
@@ -30,9 +34,7 @@ from peerdisco_dht.tags.head import (
     LogPage,
     Replace,
     TagHead,
-    TagKind,
     VersionLog,
-    count,
 )
 from peerdisco_dht.tags.tokens import Claim, may_write
 
@@ -223,9 +225,8 @@ def _make_delta(head: TagHead, version: int, request: Action | Revert) -> Delta 
 
 
 def _revert(head: TagHead | None, version: int, request: Revert) -> Decision:
-    comparison = request.comparison
     origin = request.origin
-    if head is None or version != comparison.version:
+    if head is None or version != request.comparison.version:
         return Refuse(f"{CONFLICT}: the tag has changed meanwhile", permanent=True)
     token = request.claim.token
     if not may_write(head, token) or (origin is not None and not may_write(origin, token)):
@@ -245,7 +246,7 @@ def _revert(head: TagHead | None, version: int, request: Revert) -> Decision:
         what="revert",
         entries=count(request.items),
         detail=str(request.target),
-        removed=comparison.removed,
+        removed=request.comparison.removed,
     )
     history = (event, *head.history[: HISTORY_MAX - 1])
     restored = replace(head, items=request.items, deleted=False, over_in=0)

@@ -3,7 +3,8 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass
+
+import msgspec
 
 from peerdisco_dht.blobs.pins import TAG_OWNER
 from peerdisco_dht.context import StorageContext
@@ -16,16 +17,8 @@ from peerdisco_dht.errors import (
 )
 from peerdisco_dht.registers.router import Router
 from peerdisco_dht.tags.deltas import Rewinder
-from peerdisco_dht.tags.head import (
-    Comparison,
-    DeletedTag,
-    Event,
-    KeptVersion,
-    TagHead,
-    Urls,
-    check_name,
-    open_content,
-)
+from peerdisco_dht.tags.head import check_name, open_content
+from peerdisco_dht.tags.messages import Comparison, DeletedTag, Event, KeptVersion, TagHead, Urls
 from peerdisco_dht.tags.tags import (
     RACE_PAUSE_S,
     OpId,
@@ -48,8 +41,7 @@ type Admit = Callable[[Sequence[Urls]], Awaitable[None]]
 """Raises OverQuota if the tag may not have these entries."""
 
 
-@dataclass(frozen=True, slots=True)
-class VersionListing:
+class VersionListing(msgspec.Struct, frozen=True):
     """One page of a tag's history.
 
     Attributes:
@@ -197,11 +189,10 @@ class VersionedTags(Tags):
         await pins.enter_async_context(self._pinner.writing(entries, TAG_OWNER, tag=name))
         comparison = await self._compare(head, current, entries)
         items = await self._store_items(entries)
-        claim = self._make_claim(caller)
         return Revert(
             items=items,
             at=self._context.wall_time(),
-            claim=claim,
+            claim=self._make_claim(caller),
             target=version,
             comparison=comparison,
             origin=_find_origin(path),

@@ -10,9 +10,10 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
 from io import BytesIO
 from typing import Protocol
+
+import msgspec
 
 from peerdisco_election.core import Core
 from peerdisco_election.driver import storage
@@ -76,13 +77,12 @@ class Hub(Protocol):
         """Report that the group's leader or members may have changed, which affects heartbeats."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Compaction:
+class _Compaction(msgspec.Struct, frozen=True):
     """A snapshot that is being serialized piece by piece, with the bytes collected so far."""
 
     head: Snapshot
     pieces: Iterator[bytes]
-    buffer: BytesIO = field(default_factory=BytesIO)
+    buffer: BytesIO = msgspec.field(default_factory=BytesIO)
 
 
 class Group:

@@ -186,8 +186,7 @@ class Groups:
                 group.campaign(Cause.CREATED_FOR if candidate == self.me else Cause.CREATED)
             elif candidate:
                 # Act as if the candidate's request had arrived, so the vote shares the first sync.
-                request = VoteRequest(term=1, last_index=0, last_term=0)
-                group.step(candidate, request, self.now())
+                group.step(candidate, VoteRequest(term=1, last_index=0, last_term=0), self.now())
         if group.formed is not None:
             await outcomes.wait_shared(group.formed)
         return group

@@ -9,8 +9,9 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
 from types import MappingProxyType
+
+import msgspec
 
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_election.driver.group import Group
@@ -115,8 +116,7 @@ class RecoverRequest(Message, frozen=True, array_like=True):
     confirmed: bool
 
 
-@dataclass(frozen=True, slots=True)
-class Overview:
+class Overview(msgspec.Struct, frozen=True):
     """The state of one Raft group across the cluster, combined from its members' reports.
 
     Attributes:
@@ -132,9 +132,8 @@ class Overview:
     @property
     def newest(self) -> MemberReport:
         """The report of the most up-to-date member, which has the group's latest configuration."""
-        reports = self.reports.values()
         return max(
-            reports,
+            self.reports.values(),
             key=lambda report: (report.recoveries, report.takes_part, report.commit, report.term),
         )
 

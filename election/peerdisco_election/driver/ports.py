@@ -1,8 +1,9 @@
 """The interfaces through which the Raft driver reaches the application and the network."""
 
 from collections.abc import Awaitable, Callable, Iterable
-from dataclasses import dataclass
 from typing import Protocol
+
+import msgspec
 
 CHANNEL = 2
 """The datagram channel of the heartbeats between nodes."""
@@ -63,8 +64,7 @@ class Rpc(Protocol):
         """Register `handler` for `method`. It receives the caller's ID and the request body."""
 
 
-@dataclass(frozen=True, slots=True)
-class Network:
+class Network(msgspec.Struct, frozen=True):
     """The transports with which a node's Raft groups reach other nodes.
 
     Attributes:
@@ -78,8 +78,7 @@ class Network:
     address_of: Callable[[str], Address | None] = lambda _peer: None
 
 
-@dataclass(slots=True)
-class Counters:
+class Counters(msgspec.Struct):
     """The numbers of Raft messages that this node has dropped since it started, by reason.
 
     Attributes:

@@ -141,9 +141,8 @@ def load(store: Store, group: str) -> Recovered | None:
         cut = (entries[0].index, entries[0].term)
         del entries[0]
     _check_consistency(group, hard_state, snapshot, cut, entries)
-    configuration = snapshot.configuration if snapshot else descriptor.configuration
     return Recovered(
-        configuration=configuration,
+        configuration=snapshot.configuration if snapshot else descriptor.configuration,
         hard_state=hard_state,
         start=cut,
         entries=tuple(entries),

@@ -6,7 +6,8 @@ whole driver stops, so a write that failed is never acknowledged.
 
 import asyncio
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+
+import msgspec
 
 from peerdisco_election.driver import storage
 from peerdisco_election.driver.group import Group
@@ -19,11 +20,10 @@ BATCH_WRITES = 8192
 """A batch is closed when it has about this many writes, so that no group waits long for others."""
 
 
-@dataclass(slots=True)
-class _PendingWrites:
+class _PendingWrites(msgspec.Struct):
     """The disk writes that one group has queued, and the sequence number of the latest write."""
 
-    writes: list[storage.Write] = field(default_factory=list)
+    writes: list[storage.Write] = msgspec.field(default_factory=list)
     number: int = 0
 
 

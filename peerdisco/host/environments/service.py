@@ -14,6 +14,8 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import msgspec
+
 from peerdisco.host.environments.building import (
     EnvironmentBuild,
     EnvironmentFacts,
@@ -61,8 +63,7 @@ class _Preparation:
     is_build: bool = False
 
 
-@dataclass(slots=True)
-class _Entry:
+class _Entry(msgspec.Struct):
     """The state of a Python environment that is in use, or is ready to fork workers.
 
     Attributes:
@@ -71,10 +72,10 @@ class _Entry:
         lock: Makes a new preparation wait until a cancelled one has cleaned up.
     """
 
-    users: list[OnProgress] = field(default_factory=list)
+    users: list[OnProgress] = msgspec.field(default_factory=list)
     prepared: Prepared | None = None
     preparation: _Preparation | None = None
-    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    lock: asyncio.Lock = msgspec.field(default_factory=asyncio.Lock)
     idle_since: float = 0.0
 
     @property

@@ -15,6 +15,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from peerdisco.machine import MachineUsage
+from peerdisco_common.background import loop_time
 
 if TYPE_CHECKING:
     import psutil
@@ -49,18 +50,16 @@ class HostMeter:
         self._measured_at = -math.inf
 
     async def run(self) -> None:
-        loop = asyncio.get_running_loop()
         while True:
-            due = loop.time() + LAG_INTERVAL_S
+            due = loop_time() + LAG_INTERVAL_S
             await asyncio.sleep(LAG_INTERVAL_S)
-            self._lags.append(max(0.0, loop.time() - due))
+            self._lags.append(max(0.0, loop_time() - due))
 
     async def measure(self) -> MachineUsage:
-        loop = asyncio.get_running_loop()
         async with self._lock:
-            if loop.time() >= self._measured_at + AGE_S:
+            if loop_time() >= self._measured_at + AGE_S:
                 self._latest = await asyncio.to_thread(self._read, max(self._lags, default=0.0))
-                self._measured_at = loop.time()
+                self._measured_at = loop_time()
         return self._latest
 
     def _read(self, lag_s: float) -> MachineUsage:

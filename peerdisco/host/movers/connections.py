@@ -20,7 +20,6 @@ from peerdisco.host.movers.messages import Source
 from peerdisco_common.codec import LENGTH, decode
 
 REQUEST = b"GET /mover HTTP/1.1\r\nHost: peer\r\n\r\n"
-ACCEPTED = b"HTTP/1.1 101 "
 RESPONSE_BYTES_MAX = 4096
 MESSAGE_BYTES_MAX = 64 << 20
 IDLE_S = 200.0
@@ -136,7 +135,7 @@ class Connections:
             with self._context.wrap_socket(plain.dup(), server_hostname=source.name) as daemon:
                 daemon.sendall(REQUEST)
                 response = daemon.recv(RESPONSE_BYTES_MAX)  # it is sent as one TLS record
-            if not response.startswith(ACCEPTED):
+            if not response.startswith(b"HTTP/1.1 101 "):
                 status = response.partition(b"\r")[0].decode(errors="replace")
                 raise ConnectionError(
                     f"the other node offers no data transfer process: {status or 'no response'}"

@@ -16,9 +16,10 @@ import socket
 import sys
 import tempfile
 from collections.abc import Callable
-from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Protocol
+
+import msgspec
 
 from peerdisco.host.hardware.free_memory import memory_of_tree
 from peerdisco.host.processes.leftovers import kill_leftovers, process_marker
@@ -59,8 +60,7 @@ class _Child(Protocol):
     async def wait(self) -> object: ...
 
 
-@dataclass(frozen=True, slots=True)
-class WorkersParent:
+class WorkersParent(msgspec.Struct, frozen=True):
     """The node's handle on the process that forks the workers."""
 
     process: _Child
@@ -186,8 +186,7 @@ class HostProcesses:
                 parent = await self._start_parent()
                 self._parent = parent
                 # The parent never writes here, so a readable socket means that it has closed.
-                loop = asyncio.get_running_loop()
-                loop.add_reader(parent.control, self._on_parent_gone, parent)
+                asyncio.get_running_loop().add_reader(parent.control, self._on_parent_gone, parent)
             return parent
 
     def _discard_dead_parent(self, parent: WorkersParent) -> None:

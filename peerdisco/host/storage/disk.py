@@ -24,7 +24,6 @@ from peerdisco.security.private_dirs import make_private
 from peerdisco.spec.disk_space import NO_SPACE, check_space
 
 THREADS_MAX = 8
-TEMPORARY_SUFFIX = ".new"
 REMOVE_TRIES = 100
 SYNC_AHEAD_BYTES = 32 << 20
 """A durable file is synced in the background whenever this many new bytes have been written."""
@@ -298,7 +297,7 @@ def _checked(path: str) -> str:
 
 
 def _write_durably(directories: _DurableDirectories, path: Path, data: bytes) -> None:
-    temporary = path.with_name(path.name + TEMPORARY_SUFFIX)
+    temporary = path.with_name(path.name + ".new")
     descriptor = _create(temporary)
     try:
         _write_all(descriptor, [data])

@@ -128,8 +128,7 @@ class Reserve:
 
     def _extend(self, step: int) -> None:
         """Allocate `step` more bytes on disk. Raises OSError."""
-        flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC
-        descriptor = os.open(self._path, flags, 0o600)
+        descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             blocks_before = os.fstat(descriptor).st_blocks
             if sys.platform != "darwin":

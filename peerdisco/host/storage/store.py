@@ -120,13 +120,9 @@ class SqliteStore:
         self._checkpointing: Future[None] | None = None
         self._writes_since_quiet_check = 0
         self._quiet_check: asyncio.TimerHandle | None = None
-        self._failure: OSError | None = None
+        self.failure: OSError | None = None
         self._closed = False
         self.batches = 0
-
-    @property
-    def failure(self) -> OSError | None:
-        return self._failure
 
     def get(self, key: bytes) -> bytes | None:
         try:
@@ -145,8 +141,8 @@ class SqliteStore:
             raise self._on_read_error(error) from error
 
     async def commit(self, writes: Sequence[Write]) -> None:
-        if self._failure is not None:
-            raise OSError(f"{self._path}: write refused after an earlier failure: {self._failure}")
+        if self.failure is not None:
+            raise OSError(f"{self._path}: write refused after an earlier failure: {self.failure}")
         if self._closed:
             raise OSError(f"{self._path}: the store is closed")
         if len(self._pending) >= PENDING_BATCHES_MAX:
@@ -164,7 +160,7 @@ class SqliteStore:
 
         try:
             # Each step is a separate job of the writer thread, so that commits run in between.
-            while not self._closed and self._failure is None:
+            while not self._closed and self.failure is None:
                 if not await asyncio.wrap_future(self._threads.submit(shrink_step)):
                     return
         except sqlite3.Error as error:
@@ -199,10 +195,10 @@ class SqliteStore:
 
     def _poison(self, error: BaseException, reason: str) -> OSError:
         """Mark the store as broken, so that all later commits fail. Return its first error."""
-        if self._failure is None:
-            self._failure = _convert_error(error, f"{self._path}: {reason}")
-            logger.critical("store_poisoned error=%s", self._failure)
-        return self._failure
+        if self.failure is None:
+            self.failure = _convert_error(error, f"{self._path}: {reason}")
+            logger.critical("store_poisoned error=%s", self.failure)
+        return self.failure
 
     def _with_reserve[T](
         self,
@@ -255,12 +251,12 @@ class SqliteStore:
         for _, done in self._running:
             if done.cancelled():
                 continue
-            if self._failure is None:
+            if self.failure is None:
                 done.set_result(None)
             else:
-                done.set_exception(self._failure)
+                done.set_exception(self.failure)
                 done.exception()  # mark as retrieved, since the caller may be gone
-        if self._failure is None:
+        if self.failure is None:
             self._note_writes(result.result())
             self._start_commit()
 
@@ -291,7 +287,7 @@ class SqliteStore:
         is_disk_full = self._reserve is not None and self._reserve.missing_bytes > 0
         if is_busy:
             self._quiet_check = asyncio.get_running_loop().call_later(QUIET_S, self._check_quiet)
-        elif self._failure is None and not is_disk_full:
+        elif self.failure is None and not is_disk_full:
             self._checkpointing = self._checkpoints.submit(self._checkpoint, QUIET_LOG_BYTES)
 
     def _checkpoint(self, log_bytes_max: int | None = None) -> None:

@@ -60,8 +60,7 @@ class ClientAccess:
     @property
     def is_open(self) -> bool:
         """True if everyone who can reach the client port may use it without a token."""
-        config = self._config
-        return is_loopback(config.http_host) and config.trusts_local_users
+        return is_loopback(self._config.http_host) and self._config.trusts_local_users
 
     def policy(self) -> Policy:
         """Return the rules for who may use the client port.

@@ -17,6 +17,7 @@ from collections.abc import Callable
 from peerdisco.config import NodeConfig
 from peerdisco.machine import Machine, with_overrides
 from peerdisco.node.access.client_access import ClientAccess
+from peerdisco.node.access.invitations import Invitations
 from peerdisco.node.access.secret_store import SecretStore
 from peerdisco.node.api.cluster.activity import ActivityApi
 from peerdisco.node.api.cluster.cluster import ClusterApi
@@ -29,7 +30,7 @@ from peerdisco.node.api.cluster.recovery import RecoveryApi
 from peerdisco.node.api.cluster.schedules import SchedulesApi
 from peerdisco.node.api.cluster.secrets import SecretsApi
 from peerdisco.node.api.cluster.settings import SettingsApi
-from peerdisco.node.api.cluster.tokens import Issuer, TokensApi
+from peerdisco.node.api.cluster.tokens import TokensApi
 from peerdisco.node.api.cluster.webhook import WebhookApi
 from peerdisco.node.api.disco.blobs import DiscoBlobs
 from peerdisco.node.api.disco.jobs import DiscoJobs
@@ -111,7 +112,7 @@ class Api:
         report_fetcher: ReportFetcher,
         feed: Feed,
         settings: SettingsApi,
-        invitations: Issuer,
+        invitations: Invitations,
         name_of: Callable[[str], str],
         access: ClientAccess,
         secrets: SecretStore,
@@ -144,8 +145,7 @@ class Api:
         self.settings = add(settings)
         self.nodes = add(NodesApi(cluster, pauses, slots))
         self.activity = add(ActivityApi(cluster, self.nodes, report_fetcher, feed))
-        on_revoked = scheduler.pause_for_token
-        self.tokens = add(TokensApi(machine, access, invitations, membership.members, on_revoked))
+        self.tokens = add(TokensApi(machine, access, invitations, scheduler.pause_for_token))
         self.schedules = add(SchedulesApi(scheduler, access, machine.entropy))
         self._add_secrets(secrets, notifier, machine, config.name)
         self.deployments = add(DeploymentsApi(machine, config, access, invitations))
@@ -220,11 +220,13 @@ class Api:
         self, machine: Machine, runner: Runner, coordination: Coordination, peers: Peers
     ) -> None:
         self.outputs: OutputsApi = self._add(
-            OutputsApi(coordination.outputs, runner.read_segment, runner.check_segment, peers)
+            OutputsApi(
+                coordination.outputs, runner.files.read_segment, runner.files.check_segment, peers
+            )
         )
         limits = with_overrides(machine.setting, "exports", ExportConfig())
         export_runner = ExportRunner(
-            machine.start_exporter, limits, self.blobs, self.outputs, runner.read_segment
+            machine.start_exporter, limits, self.blobs, self.outputs, runner.files.read_segment
         )
         self.exports: ExportsApi = self._add(
             ExportsApi(export_runner, self.jobs, coordination, self.tags, self.blobs)

@@ -264,9 +264,7 @@ class ExportRunner:
                             log.warning(
                                 f"export_failed what={export_input.what!r}\n{message.trace}"
                             )
-                        raise errors.NotConvertible(
-                            f"cannot read {export_input.what}: {message.message}"
-                        )
+                        raise UnreadableData(export_input.what, message.message)
                     case _:
                         assert_never(message)
 
@@ -281,6 +279,14 @@ class ExportRunner:
             )
         message: FromExporter = convert(load(frame), FromExporter)  # type: ignore[arg-type]  # union
         return message
+
+
+class UnreadableData(errors.NotConvertible):
+    """Raised when the exporter refuses its input, for the given `reason`."""
+
+    def __init__(self, what: str, reason: str) -> None:
+        super().__init__(f"cannot read {what}: {reason}")
+        self.reason = reason
 
 
 class _DownloadFinished(Exception):
@@ -377,9 +383,8 @@ class _SourceReader:
     async def _locate_segment(self, url: str) -> str:
         """Return the URL at which a node currently stores a temporary result."""
         if not url.startswith(JOB):
-            raise errors.NotConvertible(
-                f"cannot read {self._input.what}: {url:.200} is not stored in the cluster; "
-                "use `result_iterator`"
+            raise UnreadableData(
+                self._input.what, f"{url:.200} is not stored in the cluster; use `result_iterator`"
             )
         if url not in self._segments:
             segment = await self._outputs.locate(url, recomputes=self._input.recomputes)

@@ -86,7 +86,6 @@ SIZES_CACHED_MAX = 20_000
 SIZE_LOOKUPS_MAX = 200
 """How many blob sizes one request for a page of files looks up. Later requests add more sizes."""
 COUNTED_BLOBS_MAX = 100
-PART_COLUMNS = ("part", "records")
 
 _PREVIEW = {200: Preview, 202: Preview}
 _PREVIEW_WAIT = long_poll("the preview", WAIT_S_MAX, WAIT_S_MAX)
@@ -155,10 +154,11 @@ class ExportsApi:
         The status is 202 if the preview is not ready within `wait_s` seconds.
         """
         job = await self._jobs.status(request.match_info["name"])
-        preview = await self.results_preview(
-            job, wait_s=_parse_wait_s(request), is_read_only=not may_write(request)
+        return _build_preview_response(
+            await self.results_preview(
+                job, wait_s=_parse_wait_s(request), is_read_only=not may_write(request)
+            )
         )
-        return _build_preview_response(preview)
 
     @Operation(
         "download_results",
@@ -208,13 +208,14 @@ class ExportsApi:
     )
     async def _handle_list_files(self, request: web.Request) -> web.Response:
         """List a tag's files, showing a chunked file once."""
-        page = await self.files(
-            tag_name(request),
-            first=query_int(request, "first", 0, most=1 << 53),
-            limit=query_int(request, "limit", FILES_DEFAULT, least=1, most=FILES_MAX),
-            caller=caller_of(request),
+        return json_response(
+            await self.files(
+                tag_name(request),
+                first=query_int(request, "first", 0, most=1 << 53),
+                limit=query_int(request, "limit", FILES_DEFAULT, least=1, most=FILES_MAX),
+                caller=caller_of(request),
+            )
         )
-        return json_response(page)
 
     @Operation(
         "count_copies",
@@ -249,13 +250,14 @@ class ExportsApi:
 
         The status is 202 if the preview is not ready within `wait_s` seconds.
         """
-        preview = await self.file_preview(
-            tag_name(request),
-            request.match_info.get("file", ""),
-            wait_s=_parse_wait_s(request),
-            caller=caller_of(request),
+        return _build_preview_response(
+            await self.file_preview(
+                tag_name(request),
+                request.match_info.get("file", ""),
+                wait_s=_parse_wait_s(request),
+                caller=caller_of(request),
+            )
         )
-        return _build_preview_response(preview)
 
     @Operation(
         "download_tag",
@@ -320,9 +322,7 @@ class ExportsApi:
         blob = await self._blobs.stat(_list_blobs(file)[0])
         head = b""
         if 0 < blob.size <= IMAGE_BYTES_MAX:
-            size = min(blob.size, IMAGE_HEAD_BYTES)
-            async with self._blobs.open(blob.id, offset=0, size=size) as pieces:
-                head = b"".join([piece async for piece in pieces])
+            head = await self._blobs.read_start(blob.id, min(blob.size, IMAGE_HEAD_BYTES))
         media_type = image_type(head)
         if not media_type:
             raise errors.NotConvertible(
@@ -453,10 +453,9 @@ class ExportsApi:
         if job.stages and job.stages[-1].name == COMMIT:
             # The job's archive may not exist yet, so the output location is read from the pack.
             output = jobpack.parse(await self._jobs.pack(job.name), python=None).spec.output
-        columns = PART_COLUMNS if output else ()
         export = Export(
             len(sources),
-            columns=columns,
+            columns=(("part", "records")) if output else (),
             has_items=job.items > 0,
             hides_errors=is_read_only,
             hides_commands=is_read_only and job.function == SHELL_FUNCTION,
@@ -530,7 +529,6 @@ def _build_listing(entries: Sequence[Sequence[str]], attributes: Mapping[str, st
     newest = {_name_file(file): key for key, file in reversed(by_id.items()) if file.name}
     blobs = dict.fromkeys(blob for file in files for blob in _list_blobs(file))
     counted = list(islice(blobs, COUNTED_BLOBS_MAX + 1))
-    is_table = is_whole and _is_table(files)
     return _Listing(
         ids=ids,
         files=by_id,
@@ -538,7 +536,7 @@ def _build_listing(entries: Sequence[Sequence[str]], attributes: Mapping[str, st
         whole=whole if is_whole else "",
         blobs=counted,
         attributes=attributes,
-        is_table=is_table,
+        is_table=is_whole and _is_table(files),
     )
 
 

@@ -42,9 +42,8 @@ class FinishedWork:
 
         The job's results must already be stored as blobs.
         """
-        spec = state.spec
+        spec = state.submitted_spec
         finished = list_finished_tasks(state)
-        assert spec is not None
         keepers: dict[str, dict[Keeper, None]] = {}
         for stage in range(len(spec.stages)):
             entries = await self._read_inherited(spec, stage)

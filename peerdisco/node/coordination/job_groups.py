@@ -48,7 +48,7 @@ from peerdisco.node.coordination.state.status_messages import JobStatus, JobSumm
 from peerdisco.node.coordination.state.view import hide_readiness, job_status, job_summary
 from peerdisco.node.coordination.voterless import VoterlessJobs
 from peerdisco.spec.messages.task_messages import ErrorKind, TaskError
-from peerdisco_common.background import Bell, Spawn, background, each
+from peerdisco_common.background import Bell, Spawn, background, each, loop_time
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_dht.calls import Method, Nothing
 from peerdisco_election import CorruptLog, Group
@@ -211,7 +211,7 @@ class JobGroups:
 
     def _host(self, job: str, group: Group, replica: JobReplica, wire: int) -> None:
         assert self._spawn is not None
-        doubtful_at = asyncio.get_running_loop().time() + self._config.voters_lost_s
+        doubtful_at = loop_time() + self._config.voters_lost_s
         hosted = self._hosted[job] = _HostedGroup(job, group, replica, wire, doubtful_at)
         hosted.has_ended = replica.state.phase is not JobPhase.ACTIVE
         group.subscribe(lambda _change: self._leader_changed(hosted))
@@ -292,7 +292,6 @@ class JobGroups:
         doubt. Either the group had no leader in two checks in a row, or the job may have been
         killed while its voters were unreachable.
         """
-        loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(self._config.sweep_interval_s)
             to_check = []
@@ -304,10 +303,10 @@ class JobGroups:
                 is_led = hosted.group.leader is not None and not is_stuck
                 if is_led and self._ports.me in hosted.group.voters and hosted.group.has_caught_up:
                     hosted.leaderless_since = None
-                    if loop.time() >= hosted.doubtful_at:
+                    if loop_time() >= hosted.doubtful_at:
                         to_check.append(hosted)
                 elif hosted.leaderless_since is None:
-                    hosted.leaderless_since = loop.time()
+                    hosted.leaderless_since = loop_time()
                 else:
                     to_check.append(hosted)
             await each(to_check, self._check)
@@ -410,7 +409,7 @@ class JobGroups:
         async with asyncio.TaskGroup() as group:
             for node in others:
                 group.create_task(self._notify(node, calls.OVER, request))
-            self.changes.add(hosted.job, asyncio.get_running_loop().time())
+            self.changes.add(hosted.job, loop_time())
             # Leave only after notifying, or the other voters would elect a new leader meanwhile.
             await self.over(hosted.job, may_keep=request.may_keep)
 
@@ -483,7 +482,7 @@ class JobGroups:
             ListedJob(name=job, owner="", status=JobPhase.ACTIVE, submitted=0.0) for job in unopened
         ]
         voterless = self.voterless.summaries()
-        changes = self.changes.report(asyncio.get_running_loop().time())
+        changes = self.changes.report(loop_time())
         return JobSummaries((*jobs, *voterless.jobs), voterless.whole, changes)
 
     def _find_listed_status(self, hosted: _HostedGroup) -> JobStatus | None:
@@ -547,9 +546,8 @@ class JobGroups:
 
     async def _wait_for_leader(self, hosted: _HostedGroup) -> None:
         """Wait up to `settle_s` until another node leads, or this node's coordinator exists."""
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + self._config.settle_s
+        deadline = loop_time() + self._config.settle_s
         while hosted.coordinator is None and hosted.group.leader in (None, self._ports.me):
-            remaining = deadline - loop.time()
+            remaining = deadline - loop_time()
             if remaining <= 0 or not await hosted.leader_changed.wait(remaining):
                 return

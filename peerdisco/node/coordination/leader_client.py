@@ -11,7 +11,8 @@ A job is *lost* if most of its voters were removed from the cluster or have been
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+
+import msgspec
 
 from peerdisco.node.coordination.calls import HEARTBEAT, KILL, unpack_body
 from peerdisco.node.coordination.catalog.job_records import PREFIX, JobRecords
@@ -32,6 +33,7 @@ from peerdisco.node.coordination.state.messages import (
     ResponseCode,
 )
 from peerdisco.node.coordination.state.record_messages import RecordState
+from peerdisco_common.background import loop_time
 from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_dht.calls import Method
 
@@ -41,8 +43,7 @@ HOPS_MAX = 3
 """The maximum number of redirects that one round follows."""
 
 
-@dataclass(slots=True)
-class Route:
+class Route(msgspec.Struct):
     """The last known leader and voters of a job's Raft group.
 
     If the leader has refused a request, the route also records its reason.
@@ -64,7 +65,7 @@ class LeaderClient:
         self._ports = ports
         self._config = config
         self._job_records = JobRecords(ports.registers, config.wire)
-        self._started_at = asyncio.get_running_loop().time()
+        self._started_at = loop_time()
 
     async def call[J: JobRequest, A](
         self,
@@ -126,8 +127,7 @@ class LeaderClient:
         timeout_s: float,
         call_timeout_s: float,
     ) -> A:
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + timeout_s
+        deadline = loop_time() + timeout_s
         backoff = self._config.backoff()
         while True:
             if not route.voters:
@@ -136,7 +136,7 @@ class LeaderClient:
             if body is not None:
                 return unpack_body(body, method)
             await self._look_up(job, route)
-            if loop.time() + backoff.pause_s > deadline or self.is_lost(route.voters):
+            if loop_time() + backoff.pause_s > deadline or self.is_lost(route.voters):
                 raise self.unreachable(job, route, is_kill=method.name == KILL.name)
             await asyncio.sleep(backoff.next())
 
@@ -152,7 +152,7 @@ class LeaderClient:
         if not absent:
             return []
         # A node that has just started cannot know for how long others have been away.
-        knows_absences = asyncio.get_running_loop().time() - self._started_at >= limit_s
+        knows_absences = loop_time() - self._started_at >= limit_s
         recently_seen = members.recent(limit_s) if knows_absences else absent
         removed = members.removed()
         return [node for node in absent if node in removed or node not in recently_seen]

@@ -25,7 +25,7 @@ RAFT_OR_STORAGE_ERRORS = (RaftError, StorageError, OSError)
 
 @dataclass(frozen=True, slots=True)
 class Ports:
-    """The services and functions that job coordination needs from the node (see `node.py`).
+    """The services and functions that job coordination needs from the node (see `assembly.py`).
 
     Attributes:
         me: The id of this node.

@@ -10,7 +10,6 @@ the job fail with `JobLost`, and a kill ends the job without involving its group
 import asyncio
 import logging
 from collections.abc import Callable
-from contextlib import suppress
 
 from peerdisco.node.coordination import calls
 from peerdisco.node.coordination.catalog.archive import Archive
@@ -29,7 +28,7 @@ from peerdisco.node.coordination.state.status_messages import (
     JobSummaries,
     ListedJob,
 )
-from peerdisco_common.background import each
+from peerdisco_common.background import each, set_within
 
 logger = logging.getLogger(__name__)
 
@@ -60,9 +59,7 @@ class VoterlessJobs:
         while True:
             changed.clear()
             await each([*self._find_voterless(self._ports.members.usable)], self._active.refresh)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self._config.sweep_interval_s):
-                    await changed.wait()
+            await set_within(changed, self._config.sweep_interval_s)
 
     def groups(self) -> list[str]:
         """Return the names of the jobs' Raft groups that have lost most of their voters."""

@@ -249,15 +249,13 @@ class VoterUpkeep:
         them from the log.
         """
         group = self._group
-        floor = group.known_commit
-        wire = self._wire
         form = Form(
             job=self._job,
             voters=voters,
             campaign=False,
             recoveries=group.recoveries,
-            floor=floor,
-            wire=wire,
+            floor=group.known_commit,
+            wire=self._wire,
         )
         method = calls.JOIN
         timeout_s = self._config.call_timeout_s

@@ -9,13 +9,15 @@ would found a second cluster beside the existing one.
 import asyncio
 import logging
 from collections.abc import Callable
-from dataclasses import dataclass
+
+import msgspec
 
 from peerdisco.node.joining.names import resolve
 from peerdisco.node.joining.reachability import Reachability
 from peerdisco.node.joining.seed_joiner import UDP_TIMEOUT_S, build_udp_error
 from peerdisco.node.peers import Peers
 from peerdisco_common.addresses import Address, format_address
+from peerdisco_common.background import loop_time
 from peerdisco_common.codec import BadMessage
 from peerdisco_common.connection_errors import reason_of
 from peerdisco_dht import Layout, decode_layout
@@ -29,8 +31,7 @@ REPEAT_S = 60.0
 """How often the log repeats an unchanged reason for waiting."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Response:
+class _Response(msgspec.Struct, frozen=True):
     """The result of asking one seed address whether a cluster exists.
 
     Attributes:
@@ -62,9 +63,8 @@ class Bootstrap:
         Returns False as soon as a cluster exists. Raises JoinFailed if the other nodes respond by
         TCP, but not by UDP.
         """
-        loop = asyncio.get_running_loop()
         logged_reason = ""
-        logged_at = loop.time()
+        logged_at = loop_time()
         while not self._has_layout():
             async with asyncio.TaskGroup() as tasks:
                 requests = [tasks.create_task(self._ask_seed(seed)) for seed in seeds]
@@ -81,9 +81,9 @@ class Bootstrap:
                     return False
                 logger.info("founding_cluster all seeds have responded, and none has a cluster")
                 return True
-            if reason != logged_reason or loop.time() - logged_at >= REPEAT_S:
+            if reason != logged_reason or loop_time() - logged_at >= REPEAT_S:
                 logged_reason = reason
-                logged_at = loop.time()
+                logged_at = loop_time()
                 logger.info("waiting_for_cluster %s", reason)
             await asyncio.sleep(RETRY_S)
         return False

@@ -7,7 +7,8 @@ without being mistaken for it.
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
+
+import msgspec
 
 from peerdisco.errors import ConfigurationError
 from peerdisco.machine import Disk
@@ -19,8 +20,7 @@ SECRET_PATH = "identity/cluster.secret"  # noqa: S105 - a file name
 KEY_BYTES = 32
 
 
-@dataclass(frozen=True, slots=True)
-class Identity:
+class Identity(msgspec.Struct, frozen=True):
     """A node's ID and private key, and the number of times that the node has started.
 
     Attributes:

@@ -150,8 +150,7 @@ class ClusterMembers(UsableMembers):
         self._membership.subscribe(report_state_change)
 
     def _list_recent(self) -> Iterable[Member]:
-        members = map(self._membership.member, self.recent(AWAY_S))
-        return filter(None, members)
+        return filter(None, map(self._membership.member, self.recent(AWAY_S)))
 
     def _on_this_side(self, nodes: list[str]) -> list[str]:
         return _select_own_side(nodes, self._membership, self._layout())

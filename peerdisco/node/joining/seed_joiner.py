@@ -18,6 +18,7 @@ from peerdisco.node.joining.joining import JOIN_TIMEOUT_S
 from peerdisco.node.joining.names import resolve_all
 from peerdisco.node.joining.reachability import Reachability
 from peerdisco_common.addresses import Address, format_address, is_ip_address
+from peerdisco_common.background import loop_time
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_gossip import Membership, MemberState, addresses_in
 
@@ -77,16 +78,15 @@ class SeedJoiner:
 
     async def run(self, has_layout: Callable[[], bool] = lambda: True) -> None:
         """Contact the seeds and forgotten members if this node may be cut off, until cancelled."""
-        loop = asyncio.get_running_loop()
-        started_at = retried_at = updated_at = searched_at = loop.time()
+        started_at = retried_at = updated_at = searched_at = loop_time()
         while True:
             await asyncio.sleep(RETRY_ALONE_S)
-            if loop.time() - updated_at >= ROSTER_INTERVAL_S:
-                updated_at = loop.time()
+            if loop_time() - updated_at >= ROSTER_INTERVAL_S:
+                updated_at = loop_time()
                 await self._forgotten.update()
             is_alone = len(self._membership.alive()) == 1
-            if is_alone or loop.time() - searched_at >= FORGOTTEN_INTERVAL_S:
-                searched_at = loop.time()
+            if is_alone or loop_time() - searched_at >= FORGOTTEN_INTERVAL_S:
+                searched_at = loop_time()
                 await self._contact_forgotten()
             interval_s = MISSING_INTERVAL_S if has_layout() else NO_LAYOUT_INTERVAL_S
             # If all nodes restart, they return one by one, and the saved member lists may lack
@@ -94,8 +94,8 @@ class SeedJoiner:
             interval_s = min(interval_s, retried_at - started_at)
             if is_alone:
                 await self._try_contact(list(self._seeds))
-            elif loop.time() - retried_at >= interval_s:
-                retried_at = loop.time()
+            elif loop_time() - retried_at >= interval_s:
+                retried_at = loop_time()
                 await self._try_contact(
                     [seed for seed in self._seeds if not self._has_living_member(seed)]
                 )
@@ -119,10 +119,9 @@ class SeedJoiner:
 
     async def _join(self, seeds: tuple[Address, ...]) -> None:
         names = ", ".join(map(format_address, seeds))
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + JOIN_TIMEOUT_S - UDP_TIMEOUT_S
+        deadline = loop_time() + JOIN_TIMEOUT_S - UDP_TIMEOUT_S
         while (failure := await self._try_contact(list(seeds))) is not None:
-            if loop.time() > deadline:
+            if loop_time() > deadline:
                 raise JoinFailed(f"could not join: no TCP connection to {names} ({failure})")
             await asyncio.sleep(RETRY_S)
         if not await self._reachability.reach(list(seeds), timeout=UDP_TIMEOUT_S):

@@ -25,7 +25,6 @@ from peerdisco_common.rest.webhook import Event, Format
 CURSOR_RUNS = 3
 """A cursor names several runs, so that it keeps its place if one of them leaves the history."""
 DETAIL_BYTES_MAX = 600
-_FINISHED = (RunState.DONE, RunState.FAILED, RunState.KILLED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -244,7 +243,9 @@ def _advance_alarm(alarm: Alarm, holds: bool, now: float, delay_s: float) -> Ala
 
 
 def _finished_runs(view: ScheduleView) -> list[ScheduledRunView]:
-    return [run for run in view.runs if run.state in _FINISHED]
+    return [
+        run for run in view.runs if run.state in ((RunState.DONE, RunState.FAILED, RunState.KILLED))
+    ]
 
 
 def _newest_names(runs: Sequence[ScheduledRunView]) -> tuple[str, ...]:

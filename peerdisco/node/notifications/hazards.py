@@ -112,8 +112,7 @@ class HazardCheck:
         return [name for name, pack in packs.items() if not self._is_runnable[pack]]
 
     async def _check_pack(self, pack: str) -> bool:
-        ports = self._scheduler.ports
-        data = await ports.blobs.read(pack, limit_bytes=jobpack.PACK_BYTES_MAX)
+        data = await self._scheduler.ports.blobs.read(pack, limit_bytes=jobpack.PACK_BYTES_MAX)
         try:
             spec = jobpack.without_retired_interpreter(jobpack.parse(data, python=None).spec)
         except jobpack.BadPack:

@@ -59,11 +59,10 @@ def add(outbox: Outbox, reports: Iterable[Report], now: float) -> Outbox:
 
     If the queue is full, reports of success are dropped first, and then the oldest messages.
     """
-    numbered = enumerate(reports, outbox.count + 1)
     # The sides of a split cluster have the same prefix and count, so the time tells them apart.
     new = [
         replace(report, id=f"{outbox.prefix}-{number}-{round(now * 1000):x}", time=now)
-        for number, report in numbered
+        for number, report in enumerate(reports, outbox.count + 1)
     ]
     waiting = (*outbox.waiting, *new)
     by_importance = sorted(waiting, key=lambda report: report.event != Event.SUCCEEDED)

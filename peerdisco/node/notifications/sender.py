@@ -4,7 +4,6 @@ A message leaves the outbox only after the webhook has accepted it. If the sendi
 between, its successor sends the message again, with the same ID.
 """
 
-import asyncio
 import logging
 from collections.abc import Callable
 
@@ -21,6 +20,7 @@ from peerdisco.node.notifications.posting import NotDelivered, parse_url, post
 from peerdisco.node.notifications.store import NotificationStore
 from peerdisco.spec.reports.safe_texts import redact_error
 from peerdisco.spec.variables import MissingSecret
+from peerdisco_common.background import loop_time
 from peerdisco_common.rest.webhook import Event
 
 logger = logging.getLogger(__name__)
@@ -74,8 +74,7 @@ class Sender:
         block the other messages.
         """
         tried: set[str] = set()
-        loop = asyncio.get_running_loop()
-        clock_offset_s = now - loop.time()
+        clock_offset_s = now - loop_time()
         state = await self._store.read()
         for _ in range(outbox.WAITING_MAX):
             report = next(
@@ -90,7 +89,7 @@ class Sender:
             try:
                 await self.send(state, report)
             except NotDelivered as error:
-                state = await self._note_failure(error, state, loop.time() + clock_offset_s)
+                state = await self._note_failure(error, state, loop_time() + clock_offset_s)
                 if not error.is_rejected:
                     break
             else:

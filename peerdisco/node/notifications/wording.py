@@ -9,7 +9,6 @@ from html import escape
 from peerdisco.node.notifications.outbox import Report
 from peerdisco_common.rest.webhook import Event, Notification
 
-_SHOW = "See `peerdisco schedule show {schedule}`."
 _SENTENCES: dict[str, tuple[str, str]] = {
     Event.FAILED: (
         "A {kind} of the schedule `{schedule}` has failed",
@@ -19,7 +18,10 @@ _SENTENCES: dict[str, tuple[str, str]] = {
         "The schedule `{schedule}` is held, and starts no run until someone decides",
         "Run `peerdisco schedule resolve {schedule}`.",
     ),
-    Event.OVERDUE: ("The schedule `{schedule}` is overdue, and cannot start its next run", _SHOW),
+    Event.OVERDUE: (
+        "The schedule `{schedule}` is overdue, and cannot start its next run",
+        "See `peerdisco schedule show {schedule}`.",
+    ),
     Event.REVOKED: (
         "The schedule `{schedule}` is paused",
         "To continue it, run `peerdisco schedule resume {schedule}`.",

@@ -15,8 +15,8 @@ Each node has one `EntryTags`, which coordination receives as `Ports.entries`.
 import math
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 
+import msgspec
 from msgspec.structs import replace
 
 from peerdisco.messages import JobSpec
@@ -77,8 +77,7 @@ class NotCached(StorageError):
     """
 
 
-@dataclass(frozen=True, slots=True)
-class Heading:
+class Heading(msgspec.Struct, frozen=True):
     """The metadata of a tag of cached outputs, which can be read without loading the entries.
 
     Attributes:
@@ -101,8 +100,7 @@ class Heading:
         return cls(tag.name, tag.owner, tag.attrs.get(STAGE, ""), tuple(jobs), keep_s)
 
 
-@dataclass(frozen=True, slots=True)
-class TagContents:
+class TagContents(msgspec.Struct, frozen=True):
     """A snapshot of a tag that stores cached task outputs.
 
     `live` lists the unexpired cache entries, newest first.
@@ -221,9 +219,8 @@ class EntryTags:
         encoded = [EncodedEntry.of(task, now) async for task in in_steps(entries)]
         rows = await _select_fitting_rows(encoded, rows_before=0)
         if rows:
-            caller = Caller(name=spec.owner)
             await self._tags.replace(
-                tag, rows, op_id=op_id, owner=tag, missing_ok=True, caller=caller
+                tag, rows, op_id=op_id, owner=tag, missing_ok=True, caller=Caller(name=spec.owner)
             )
             await self._record_job(tag, None, spec, stage, spec.name, spec.resumable_s)
 

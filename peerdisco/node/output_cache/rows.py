@@ -16,8 +16,8 @@ import zlib
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 
+import msgspec
 from msgspec.structs import replace
 
 from peerdisco.spec.messages.task_messages import FileArchive, Output, SideResults, StoredTask
@@ -35,8 +35,7 @@ DECODED_BYTES_MAX = 16 << 20
 Row = tuple[str, ...]
 
 
-@dataclass(slots=True)
-class EncodedEntry:
+class EncodedEntry(msgspec.Struct):
     """An encoded cache entry for one task (a `StoredTask`), with its size, blobs and last use.
 
     Attributes:

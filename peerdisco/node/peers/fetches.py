@@ -17,9 +17,9 @@ import logging
 import struct
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from dataclasses import dataclass, field
 
 import aiohttp
+import msgspec
 
 from peerdisco.node.peers.calls import PENDING_MAX
 from peerdisco.node.peers.connections import Connection, Connections, NotServed
@@ -124,14 +124,13 @@ class Outbox:
         self.close()
 
 
-@dataclass(slots=True)
-class _Fetch:
+class _Fetch(msgspec.Struct):
     """The parts of a response that have arrived, and that the reader has not consumed yet."""
 
-    parts: list[bytes] = field(default_factory=list)
+    parts: list[bytes] = msgspec.field(default_factory=list)
     is_over: bool = False
     error: OSError | None = None
-    changed: asyncio.Event = field(default_factory=asyncio.Event)
+    changed: asyncio.Event = msgspec.field(default_factory=asyncio.Event)
 
     def end(self, error: OSError | None) -> None:
         if not self.is_over:
@@ -254,13 +253,12 @@ class Fetches(Connections[_FetchConnection]):
             raise fetch.error
 
 
-@dataclass(slots=True)
-class _Window:
+class _Window(msgspec.Struct):
     """How many more bytes of a response the server may send."""
 
     free_bytes: int = WINDOW_BYTES
     is_cancelled: bool = False
-    changed: asyncio.Event = field(default_factory=asyncio.Event)
+    changed: asyncio.Event = msgspec.field(default_factory=asyncio.Event)
 
     def cancel(self) -> None:
         self.is_cancelled = True

@@ -13,6 +13,7 @@ from contextlib import AbstractAsyncContextManager
 
 import aiohttp
 
+from peerdisco_common.background import loop_time
 from peerdisco_common.backoff import Backoff
 
 logger = logging.getLogger(__name__)
@@ -77,15 +78,14 @@ class Links:
         queue = self._queues[peer]
         backoff = Backoff(RETRY_FIRST_S, RETRY_LAST_S)
         failures = 0
-        loop = asyncio.get_running_loop()
         while failures < RETRIES_MAX:
             try:
                 async with self._connect(peer) as socket:
-                    made_at = loop.time()
+                    made_at = loop_time()
                     await _pump(queue, socket)
                 # A link that closes right after opening counts as a failure. Otherwise a peer that
                 # accepts and closes connections would cause a busy loop.
-                if loop.time() - made_at >= HEALTHY_AFTER_S:
+                if loop_time() - made_at >= HEALTHY_AFTER_S:
                     backoff.reset()
                     failures = 0
                 else:

@@ -1,15 +1,15 @@
 """Determines from the survivors' reports which Raft groups need a recovery."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+
+import msgspec
 
 from peerdisco.node.recovery.survivors import Report
 from peerdisco.node.status.facts import LAYOUT_GROUP
 from peerdisco_election import MemberReport, Overview
 
 
-@dataclass(slots=True)
-class Damage:
+class Damage(msgspec.Struct):
     """The Raft groups that have no majority among the survivors.
 
     Attributes:
@@ -19,10 +19,10 @@ class Damage:
         absent_voters: The nodes that these groups are waiting for.
     """
 
-    keepers: dict[str, str] = field(default_factory=dict)
-    unopened: list[str] = field(default_factory=list)
-    lost: list[str] = field(default_factory=list)
-    absent_voters: list[str] = field(default_factory=list)
+    keepers: dict[str, str] = msgspec.field(default_factory=dict)
+    unopened: list[str] = msgspec.field(default_factory=list)
+    lost: list[str] = msgspec.field(default_factory=list)
+    absent_voters: list[str] = msgspec.field(default_factory=list)
 
 
 def assess_damage(reports: Mapping[str, Report]) -> Damage:

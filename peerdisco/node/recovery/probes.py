@@ -23,7 +23,7 @@ from peerdisco.node.runner.paths import PROBE, SEGMENTS, SPOOL
 from peerdisco.node.status.facts import name_of
 from peerdisco.node.status.faults import KEY, Findings
 from peerdisco.spec.disk_space import NO_SPACE, margin_of
-from peerdisco_common.background import background, both
+from peerdisco_common.background import background, both, loop_time
 from peerdisco_common.codec import encode
 from peerdisco_common.display import few
 from peerdisco_dht.blobs import blob_store
@@ -142,8 +142,7 @@ class Probes:
 
     async def _probe_peers(self) -> None:
         failed = self._unreached[-1] if self._unreached else {}
-        count = PEERS_MAX if failed else 1
-        successors = list_successors(self._membership, self._peers.me, count)
+        successors = list_successors(self._membership, self._peers.me, PEERS_MAX if failed else 1)
         # Gossip often calls a peer with blocked UDP dead, so it is not always a successor.
         unheard = [peer for peer, error in failed.items() if isinstance(error, _NoDatagrams)]
         peers = list(dict.fromkeys((*unheard, *successors)))[:PEERS_MAX]
@@ -166,12 +165,11 @@ class Probes:
         return error or (None if is_heard else _NoDatagrams("no response over UDP"))
 
     async def _probe_tcp(self, peer: str) -> OSError | None:
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + TIMEOUT_S
+        deadline = loop_time() + TIMEOUT_S
         try:
             # A firewall may pass the existing connections, and still block every new connection.
             await self._peers.check_port(peer, timeout=TIMEOUT_S)
-            await self._peers.call(peer, METHOD, PADDING, timeout=deadline - loop.time())
+            await self._peers.call(peer, METHOD, PADDING, timeout=deadline - loop_time())
         except OSError as error:
             return error
         return None

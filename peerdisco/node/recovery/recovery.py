@@ -13,8 +13,8 @@ interrupted at any point, and be repeated through any survivor.
 
 import logging
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
 
+import msgspec
 from msgspec.structs import replace
 
 from peerdisco.node.coordination.catalog.job_records import PREFIX
@@ -39,8 +39,7 @@ from peerdisco_gossip import Membership
 logger = logging.getLogger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
-class ClusterRecovery:
+class ClusterRecovery(msgspec.Struct, frozen=True):
     """Plans and performs the steps of `peerdisco recover`."""
 
     membership: Membership

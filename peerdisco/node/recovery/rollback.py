@@ -59,7 +59,6 @@ IDLE_ROUNDS_MAX = 30
 
 GIVEN_UP = "the cluster has given this node up as lost, and continues without it"
 MISSING = "this node's database metadata/log.sqlite is missing or empty"
-INDEX_BEHIND = "this node's database metadata/index.sqlite is missing or outdated"
 BEHIND = (
     "this node's data directory is an outdated copy, such as a restored snapshot: another node "
     "remembers a later state"
@@ -152,15 +151,19 @@ class RollbackGuard:
         elif row is None and await self._has_lost_metadata():
             raise _build_error(MISSING)
         elif int(self._index.get(INDEX_STEPS_ROW) or 0) < self._state.index_steps:
-            raise _build_error(INDEX_BEHIND)
+            raise _build_error("this node's database metadata/index.sqlite is missing or outdated")
 
         last = self._state.counter
         history = decode(self._log.get(HISTORY_ROW) or encode(()), tuple[Counter, ...])
         self._history = (*history, last)[-STARTS_MAX:]
         start_id = self._machine.entropy(START_ID_BYTES)
-        counter = Counter(last.overrides + is_overridden, last.start + 1, start_id)
         index_steps = await self._advance_index()
-        state = replace(self._state, counter=counter, refusal="", index_steps=index_steps)
+        state = replace(
+            self._state,
+            counter=Counter(last.overrides + is_overridden, last.start + 1, start_id),
+            refusal="",
+            index_steps=index_steps,
+        )
         await self._save(state, (HISTORY_ROW, encode(self._history)))
         if is_overridden:
             await disk.remove(OVERRIDE_PATH)

@@ -136,10 +136,11 @@ class Survivors:
     async def _on_report(self, _peer: str, _body: bytes) -> bytes:
         self._asked_at = asyncio.get_running_loop().time()
         groups = {name: self._groups.get(name) for name in self._groups.names()}
-        report = Report(
-            groups=tuple(report_of(group) for group in groups.values() if group is not None),
-            unopened=tuple(name for name, group in groups.items() if group is None),
-            voterless=tuple(self._list_voterless()),
-            is_pausing=self.is_pausing(),
+        return encode(
+            Report(
+                groups=tuple(report_of(group) for group in groups.values() if group is not None),
+                unopened=tuple(name for name, group in groups.items() if group is None),
+                voterless=tuple(self._list_voterless()),
+                is_pausing=self.is_pausing(),
+            )
         )
-        return encode(report)

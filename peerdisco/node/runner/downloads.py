@@ -15,8 +15,9 @@ import math
 from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing, contextmanager, suppress
-from dataclasses import dataclass, field
 from functools import partial
+
+import msgspec
 
 from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.spool import PIECE_BYTES, Move, Spool, SpoolFile, SpoolFull
@@ -68,8 +69,7 @@ async def with_retries[T](fetch: Callable[[], Awaitable[T]], config: ExecutionCo
     return await fetch()
 
 
-@dataclass(slots=True)
-class _Window:
+class _Window(msgspec.Struct):
     """One byte range of a task's input, which is being downloaded to its own temporary file.
 
     `arrived` counts the bytes that have been written so far.
@@ -79,22 +79,21 @@ class _Window:
     arrived: int = 0
     error: Exception | None = None
     is_over: bool = False
-    changed: asyncio.Event = field(default_factory=asyncio.Event)
+    changed: asyncio.Event = msgspec.field(default_factory=asyncio.Event)
 
     def note(self, file: SpoolFile) -> None:
         self.arrived = file.size
         self.changed.set()
 
 
-@dataclass(slots=True)
-class _Download:
+class _Download(msgspec.Struct):
     """The download state of one task input, including the byte ranges that are already on disk."""
 
     size: int
     source: Source
     window_bytes: int
-    windows: dict[int, _Window] = field(default_factory=dict)
-    fetches: Counter[int] = field(default_factory=Counter)
+    windows: dict[int, _Window] = msgspec.field(default_factory=dict)
+    fetches: Counter[int] = msgspec.field(default_factory=Counter)
     keeps_all: bool = False
     copy: Copy | None = None
     move: Move | None = None

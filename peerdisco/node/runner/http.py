@@ -12,9 +12,9 @@ import asyncio
 import re
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager, suppress
-from dataclasses import dataclass
 
 import aiohttp
+import msgspec
 from yarl import URL
 
 from peerdisco.machine import FileWriter, Movers
@@ -118,8 +118,7 @@ class _MoverAccess:
         self._is_usable &= not size
 
 
-@dataclass(frozen=True, slots=True)
-class Document:
+class Document(msgspec.Struct, frozen=True):
     """One version of a web document that can be downloaded with HTTP range requests."""
 
     url: str

@@ -3,7 +3,8 @@
 import asyncio
 from collections.abc import AsyncIterator, Container, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, field
+
+import msgspec
 
 from peerdisco.machine import Disk
 from peerdisco.node.runner.config import ExecutionConfig
@@ -20,8 +21,7 @@ SMALL_BLOB_BYTES_MAX = 256 << 10
 """How many blobs are also kept in memory, and up to which size."""
 
 
-@dataclass(slots=True)
-class _Copy:
+class _Copy(msgspec.Struct):
     """A cached copy of a blob that has no replica on this node.
 
     Attributes:
@@ -31,7 +31,7 @@ class _Copy:
         users: How many attempts are using the copy. A copy in use is never evicted.
     """
 
-    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    lock: asyncio.Lock = msgspec.field(default_factory=asyncio.Lock)
     path: str = ""
     size: int = 0
     users: int = 0

@@ -17,7 +17,6 @@ import enum
 import logging
 import math
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 
 from msgspec.structs import replace
 
@@ -26,6 +25,7 @@ from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.pool import PooledWorker, WorkerPool
 from peerdisco.spec.messages.task_messages import Assignment, ErrorKind, TaskError
 from peerdisco.spec.reports.statement_reports import GIVES_UP, LACKS_MEMORY
+from peerdisco_common.background import set_within
 from peerdisco_common.units import format_size
 
 logger = logging.getLogger(__name__)
@@ -99,9 +99,7 @@ class MemoryWatch:
         while True:
             pause_s = self._check(pool)
             if not pool.has_tasks.is_set():
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(IDLE_POLL_S):
-                        await pool.has_tasks.wait()
+                await set_within(pool.has_tasks, IDLE_POLL_S)
                 pause_s = POLL_S_MIN
             await asyncio.sleep(pause_s)
 
@@ -258,5 +256,10 @@ def grant_memory(error: TaskError, assignment: Assignment, memory_bytes: int) ->
         return error
     if assignment.memory_bytes:
         return replace(error, reserve_bytes=0)
-    message = f"{error.message}, and runs again with more"
-    return replace(error, message=message, traceback="", out_of_memory=False, is_transient=True)
+    return replace(
+        error,
+        message=f"{error.message}, and runs again with more",
+        traceback="",
+        out_of_memory=False,
+        is_transient=True,
+    )

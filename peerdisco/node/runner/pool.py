@@ -18,7 +18,9 @@ import signal
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
+
+import msgspec
 
 from peerdisco.machine import PrintSink, Process, Processes
 from peerdisco.node.runner.config import ExecutionConfig
@@ -37,7 +39,7 @@ from peerdisco.worker.messages import (
     decode_response,
     encode,
 )
-from peerdisco_common.background import each
+from peerdisco_common.background import each, loop_time, set_within
 from peerdisco_common.codec import BadMessage
 
 SHARE_S = 0.05
@@ -94,8 +96,7 @@ class NoSlot(Exception):
     """Raised when no task slot became free in time. The task was not started."""
 
 
-@dataclass(slots=True, eq=False)
-class PooledWorker:
+class PooledWorker(msgspec.Struct, eq=False):
     """A worker process in the pool, which runs the tasks of one job at a time.
 
     Attributes:
@@ -190,9 +191,7 @@ class WorkerPool:
                 self._end_idle()
                 await self._start_spares()
                 self._changed.clear()
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(self._config.worker_idle_s):
-                        await self._changed.wait()
+                await set_within(self._changed, self._config.worker_idle_s)
         finally:
             for worker in [*self._idle, *self._jobless, *self._busy]:
                 self._discard(worker)
@@ -273,7 +272,7 @@ class WorkerPool:
     @property
     def is_freeing(self) -> bool:
         """True if worker processes were just killed to free memory, and may still be exiting."""
-        if asyncio.get_running_loop().time() >= self._evicted_at + self._config.end_timeout_s:
+        if loop_time() >= self._evicted_at + self._config.end_timeout_s:
             return False
         return any(worker in self._busy or worker in self._ended for worker in self._evicted)
 
@@ -282,7 +281,7 @@ class WorkerPool:
         worker.eviction = WorkerLost(reason, peak_bytes=peak_bytes)
         worker.process.kill()
         self._evicted = [worker]
-        self._evicted_at = asyncio.get_running_loop().time()
+        self._evicted_at = loop_time()
 
     def end_all_idle(self) -> None:
         """End all idle processes to free their memory."""
@@ -296,7 +295,7 @@ class WorkerPool:
 
     def _end_for_memory(self, workers: list[PooledWorker]) -> None:
         self._evicted = workers
-        self._evicted_at = asyncio.get_running_loop().time()
+        self._evicted_at = loop_time()
         for worker in self._evicted:
             self._discard(worker)
 
@@ -436,7 +435,7 @@ class WorkerPool:
         may_run_more = not is_over if worker.is_persistent else is_below_limit
         if completed is not None and completed.again and may_run_more and worker.eviction is None:
             self._busy.remove(worker)
-            worker.idle_since = asyncio.get_running_loop().time()
+            worker.idle_since = loop_time()
             self._idle.append(worker)
             self._freed.set()
             idle = self._list_idle_persistent()
@@ -555,7 +554,7 @@ class WorkerPool:
                     if isinstance(response, Completed):
                         return response
                     if isinstance(response, CallRequest) and request.assignment.batch and timeout_s:
-                        limit.reschedule(asyncio.get_running_loop().time() + timeout_s + BLOCKED_S)
+                        limit.reschedule(loop_time() + timeout_s + BLOCKED_S)
                     if isinstance(response, InputsWanted | ExtentWanted | CallRequest):
                         to_send = await _await_without_timeout(respond(response), limit)
                     else:
@@ -615,11 +614,11 @@ class WorkerPool:
                     )
                 except OSError:
                     return  # the next attempt that needs a process reports the error
-                worker.idle_since = asyncio.get_running_loop().time()
+                worker.idle_since = loop_time()
                 self._idle.append(worker)
 
     def _end_idle(self) -> None:
-        now = asyncio.get_running_loop().time()
+        now = loop_time()
         config = self._config
         for worker in [*self._idle, *self._jobless]:
             idle_s = config.lasting_idle_s if worker.is_persistent else config.worker_idle_s
@@ -636,7 +635,7 @@ class WorkerPool:
             if worker in workers:
                 workers.remove(worker)
         if has_grace:
-            worker.kill_at = asyncio.get_running_loop().time() + RUN_STOP_S
+            worker.kill_at = loop_time() + RUN_STOP_S
             worker.process.terminate()
         elif worker.closing_output is None:
             worker.process.kill()
@@ -685,12 +684,11 @@ async def _await_without_timeout(
     waiting: Awaitable[bytes | None], limit: asyncio.Timeout
 ) -> bytes | None:
     """Await `waiting` while the task's timeout, `limit`, is paused."""
-    loop = asyncio.get_running_loop()
     end = limit.when()
-    began = loop.time()
+    began = loop_time()
     limit.reschedule(None)
     to_send = await waiting
-    limit.reschedule(None if end is None else end + loop.time() - began)
+    limit.reschedule(None if end is None else end + loop_time() - began)
     return to_send
 
 

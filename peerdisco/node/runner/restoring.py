@@ -37,7 +37,7 @@ from peerdisco.spec.shuffle.output_index import (
     entry_at,
     outputs_of,
 )
-from peerdisco_common.background import each, yield_once
+from peerdisco_common.background import each, loop_time, yield_once
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.urls import blob_id, blob_url
 from peerdisco_dht import Blobs
@@ -48,8 +48,6 @@ SILENT_S = 30.0
 """How long a node that did not respond is not asked for further segments."""
 TRIES_MAX = 3
 """A restore may meet two dead connections in turn: the one for calls, and the one for fetches."""
-JOINED = "joined"
-"""The temporary file in which an index and its data are joined before they become a blob."""
 
 type Pieces = AsyncGenerator[bytes]
 
@@ -115,7 +113,7 @@ class OutputRestorer:
     async def store(self, outcome: Finished, target: str, owner: str) -> str:
         """Store the intermediate outputs in `target` as one blob, and return its URL."""
         if self._is_bulk(outcome):
-            joined = f"{target}/{JOINED}"
+            joined = f"{target}/joined"
             index_bytes = _index_bytes(outcome)
             data_bytes = _data_bytes(outcome)
             ranges = [(f"{target}/{INDEX}", 0, index_bytes), (f"{target}/{DATA}", 0, data_bytes)]
@@ -171,10 +169,9 @@ class OutputRestorer:
         node, path = split_segment_url(outcome.outputs[0].url)
         directory = path.rpartition("/")[0]
         source = f"{directory}/{DATA}"
-        now = asyncio.get_running_loop().time
         data: str | None = target
         # The node timed out recently. Fail at once, or every task would wait for the same timeout.
-        if now() < self._silent_at.get(node, -math.inf) + SILENT_S:
+        if loop_time() < self._silent_at.get(node, -math.inf) + SILENT_S:
             raise ConnectionError(f"node {node} has recently failed to respond")
         if node == self.me:
             with suppress(OSError):  # not all file systems have links
@@ -192,7 +189,7 @@ class OutputRestorer:
                 return await self._copy(pieces, outcome, data, index)
         except TimeoutError:
             if node != self.me:
-                self._silent_at.put(node, now())
+                self._silent_at.put(node, loop_time())
             raise
 
     def _is_bulk(self, outcome: Finished) -> bool:

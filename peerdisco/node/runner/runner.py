@@ -9,9 +9,7 @@ removed in the background by `Runner.serve`, so that cancellation does not wait 
 """
 
 import asyncio
-import logging
 from collections.abc import (
-    AsyncGenerator,
     AsyncIterator,
     Awaitable,
     Callable,
@@ -19,7 +17,7 @@ from collections.abc import (
     Sequence,
 )
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from functools import partial
 
 import msgspec
@@ -34,6 +32,7 @@ from peerdisco.node.runner.discarding import Discarder
 from peerdisco.node.runner.downloads import Downloads, SourceFailed
 from peerdisco.node.runner.failures import FailureReporter
 from peerdisco.node.runner.job_blobs import JobBlobs
+from peerdisco.node.runner.job_files import JobFiles
 from peerdisco.node.runner.job_variables import JobVariables
 from peerdisco.node.runner.memory import (
     MemoryWatch,
@@ -42,13 +41,10 @@ from peerdisco.node.runner.memory import (
     grant_memory,
 )
 from peerdisco.node.runner.paths import (
-    PROBE,
     SEGMENTS,
     SPOOL,
     attempt_directory,
     job_directory,
-    job_of,
-    merged_directory,
     pack_name,
     work_directory,
 )
@@ -99,19 +95,16 @@ from peerdisco_common.background import background
 from peerdisco_common.urls import blob_id
 from peerdisco_dht import Blobs, StorageError
 
-logger = logging.getLogger(__name__)
-
 TRACEBACK_CHARACTERS_MAX = 16_000
 """How much of a lost process's last output is reported as its traceback."""
 MASKED_FIELDS = ("error", "warnings", "item_errors", "heavy_keys")
 """The outcome fields that may contain a secret. `PrintBuffer` masks the printed output."""
 
 
-@dataclass(slots=True)
-class _Pack:
+class _Pack(msgspec.Struct):
     """This node's copy of a serialized job, with a lock that prevents duplicate downloads."""
 
-    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    lock: asyncio.Lock = msgspec.field(default_factory=asyncio.Lock)
     path: str = ""
 
 
@@ -124,8 +117,7 @@ RECORDS_SHARE = 4
 for Python, libraries and the user's functions."""
 
 
-@dataclass(frozen=True, slots=True)
-class JobServices:
+class JobServices(msgspec.Struct, frozen=True):
     """The callbacks through which attempts reach their job's coordinator and the output cache.
 
     Attributes:
@@ -148,7 +140,7 @@ class JobServices:
     add_entries: AddEntries
     lend: Callable[[Assignment, tuple[str, ...]], None]
     calls: Callable[[Assignment, CallRequest], Awaitable[CallResponse]]
-    variables: JobVariables = field(default_factory=JobVariables)
+    variables: JobVariables = msgspec.field(default_factory=JobVariables)
     client_of_run: Callable[[], str] = str
 
 
@@ -171,6 +163,7 @@ class Runner:
     Attributes:
         shuffle: Reads the outputs of all nodes.
         outputs: Serves the outputs on this node.
+        files: Reads and deletes the files of jobs on this node.
         memory: Limits how many tasks the node asks for while memory is low.
         ended: How many attempts have succeeded, failed transiently, and failed permanently.
         totals: The bytes that attempts have read and written.
@@ -204,7 +197,7 @@ class Runner:
         self._blobs = blobs
         self._services = services
         self._config = config
-        self._slots = config.slots
+        self.slots = config.slots
         self._offered = Capacity(slots=0, memory_bytes=memory_bytes, gpus=len(gpus), labels=labels)
         self._gpus = gpus
         self._client = client
@@ -223,15 +216,7 @@ class Runner:
         self._prepared: dict[str, Prepared] = {}
         self._running: dict[int, Running] = {}
         self._packs: dict[tuple[str, str], _Pack] = {}
-        self._jobs_with_files: dict[str, None] = {}
-        """Jobs that may have files on this node."""
-        self._kept: dict[str, dict[int, dict[str, int]]] = {}
-        """Maps each job and stage to its output directories, and each directory to its attempt
-        number."""
-        self._garbage: list[str] = []
-        self._has_garbage = asyncio.Event()
-        self._removing = asyncio.Lock()
-        self._ready = asyncio.Event()
+        self.files = JobFiles(disk, self._stager)
         self._runs = 0
         self.installation = machine.installation
         self.installer = machine.installer
@@ -239,17 +224,12 @@ class Runner:
         self.totals = ByteTotals()
 
     @property
-    def slots(self) -> int:
-        """How many attempts may run at the same time."""
-        return self._slots
-
-    @property
     def capacity(self) -> Capacity:
         """The total resources that this node offers to attempts."""
-        return msgspec.structs.replace(self._offered, slots=self._slots)
+        return msgspec.structs.replace(self._offered, slots=self.slots)
 
     def resize(self, slots: int) -> None:
-        self._slots = slots
+        self.slots = slots
         self._pool.allow(slots)
 
     async def serve(self) -> None:
@@ -258,13 +238,11 @@ class Runner:
         Attempts wait until this method has deleted the temporary files from before the node's
         restart.
         """
-        await self._disk.remove_tree(SPOOL)
-        await self.jobs()
-        self._ready.set()
+        await self.files.start()
         async with asyncio.TaskGroup() as group:
             group.create_task(self._pool.supervise())
             group.create_task(self.memory.run(self._pool))
-            group.create_task(self._collect_garbage())
+            group.create_task(self.files.collect_garbage())
             group.create_task(self.outputs.run())
             group.create_task(self._machine.environments.run())
 
@@ -330,8 +308,9 @@ class Runner:
                 outcome = await self._restore_or_run(running, downloads, target, work)
                 outcome = running.attach_timing(outcome)
             if isinstance(outcome, Failed):
-                error = give_up_statement(outcome.error, assignment)
-                outcome = msgspec.structs.replace(outcome, error=error)
+                outcome = msgspec.structs.replace(
+                    outcome, error=give_up_statement(outcome.error, assignment)
+                )
             if isinstance(outcome, Finished):
                 self.totals.add(assignment, outcome)
                 # Final results have been copied to blobs or into the outcome, so their files can
@@ -339,8 +318,7 @@ class Runner:
                 is_copied = assignment.final and bool(outcome.outputs) and running.has_files
                 garbage = [target] if is_copied or running.forgotten else []
                 if not garbage and not assignment.final:
-                    stages = self._kept.setdefault(job, {})
-                    stages.setdefault(assignment.stage, {})[target] = attempt
+                    self.files.keep(assignment, target)
             elif isinstance(outcome, Failed) and says_no_space(outcome.error.message):
                 garbage += self.outputs.unmerge(job)  # merged files are only copies
             self._count_outcome(outcome)
@@ -354,7 +332,7 @@ class Runner:
             raise
         finally:
             del self._running[number]
-            self._discard([*garbage, spool.directory] if spool.is_used else garbage)
+            self.files.discard([*garbage, spool.directory] if spool.is_used else garbage)
 
     def _count_outcome(self, outcome: Outcome) -> None:
         succeeded, transient, permanent = self.ended
@@ -386,33 +364,6 @@ class Runner:
                 return WITHOUT_STACK[running.stopwatch.phase]
         return "The attempt waits for a slot on its node, or has just ended."
 
-    def read_segment(self, url: str, offset: int) -> AsyncGenerator[bytes]:
-        """Stream a task's intermediate output from the node that has it, starting at `offset`.
-
-        The first 8 bytes of the stream contain the size. Raises ValueError if `url` does not name
-        an intermediate output, and OSError if the read fails.
-        """
-        return self._stager.segment(url, offset)
-
-    async def check_segment(self, url: str, digest: str, offset: int) -> None:
-        """Verify a task's intermediate output on its node, before it is read from `offset`.
-
-        See `SegmentFetcher.check` for the errors.
-        """
-        await self._stager.check_segment(url, digest, offset)
-
-    async def jobs(self) -> list[str]:
-        """Return the jobs that may have files on this node, including jobs that have ended."""
-        # A write that hung may have finished after its job's spool was deleted.
-        names = [*await self._disk.list(SEGMENTS), *await self._disk.list(SPOOL)]
-        found = [job_of(name) for name in names if name != PROBE]
-        self._jobs_with_files.update(dict.fromkeys(found))
-        return list(self._jobs_with_files)
-
-    def keeps_outputs(self, job: str) -> bool:
-        """Return True if this node still keeps intermediate outputs of the job."""
-        return any(self._kept.get(job, {}).values())
-
     def has_persistent(self, job: str) -> bool:
         return self._pool.has_persistent(job)
 
@@ -424,21 +375,6 @@ class Runner:
         """Read a blob that many tasks of a job need. Raises blob storage errors and OSError."""
         return await self._job_blobs.read(job, url)
 
-    def release(self, job: str, stage: int, last: int, spared: Sequence[int] = ()) -> None:
-        """Delete the outputs of a stage's attempts up to the number `last`, except `spared`.
-
-        Calling this again is harmless. Outputs that were written before this node restarted stay
-        until the job ends.
-        """
-        kept = self._kept.get(job, {}).get(stage, {})
-        attempts = {attempt for attempt in kept.values() if attempt <= last}.difference(spared)
-        released = [directory for directory, attempt in kept.items() if attempt in attempts]
-        for directory in released:
-            del kept[directory]
-        if released:
-            self.outputs.forget(job, stage + 1)
-            self._discard([*released, merged_directory(job, stage + 1)])
-
     async def forget(self, job: str, *, keeps_segments: bool = False) -> None:
         """Remove a job's files from this node, including those of attempts that are still running.
 
@@ -448,26 +384,12 @@ class Runner:
         await self._pool.wait_for_run(job)
         for running in self._running.values():
             running.forgotten = running.forgotten or running.assignment.job == job
-        self._kept.pop(job, None)
         self._job_blobs.forget(job)
         self._services.variables.forget(job)
         for pack in [pack for pack in self._packs if pack[0] == job]:
             del self._packs[pack]
             self._pool.forget(pack[1])
-        has_bundles = self.outputs.forget(job)
-        if self._ready.is_set() and job not in self._jobs_with_files and not has_bundles:
-            return
-        # An attempt that starts during the removal adds the job again. Dropping the entry
-        # afterwards would lose track of that attempt's files.
-        self._jobs_with_files.pop(job, None)
-        try:
-            roots = (SPOOL,) if keeps_segments else (SEGMENTS, SPOOL)
-            await self._remove(*(job_directory(root, job) for root in roots))
-        except BaseException:
-            self._jobs_with_files[job] = None
-            raise
-        if keeps_segments:
-            self._jobs_with_files[job] = None
+        await self.files.forget(job, keeps_segments=keeps_segments)
 
     async def discard(self, spec: JobSpec, pack: bytes, jobs: Sequence[str]) -> None:
         """Remove the temporary files and uploads that `jobs` have left in an output folder.
@@ -500,17 +422,22 @@ class Runner:
             state = running
             if check is not None:
                 state = replace(running, assignment=assignment, check=check)
-            copies_blobs = assignment.statement is not None
-            staging = Staging(downloads, hold, dependencies=dependencies, copies_blobs=copies_blobs)
+            staging = Staging(
+                downloads,
+                hold,
+                dependencies=dependencies,
+                copies_blobs=assignment.statement is not None,
+            )
             outcome = await self._attempt(state, staging, target, work)
             if staging.warnings and isinstance(outcome, Finished):
-                warnings = (*outcome.warnings, *sorted(staging.warnings))
-                outcome = msgspec.structs.replace(outcome, warnings=warnings)
+                outcome = msgspec.structs.replace(
+                    outcome, warnings=(*outcome.warnings, *sorted(staging.warnings))
+                )
             return running.variables.mask.apply_to_fields(outcome, *MASKED_FIELDS)
 
         try:
             async with asyncio.timeout(self._config.start_timeout_s):
-                await self._ready.wait()
+                await self.files.ready.wait()
         except TimeoutError:
             return self._failures.fail(ErrorKind.NODE, "the node is not ready to run tasks")
         task = running.assignment
@@ -676,8 +603,8 @@ class Runner:
         """Return how many bytes of records a task may hold in memory before it spills to disk."""
         memory = self._config.memory_bytes_max
         # The node has more slots than it was configured with, so each task gets less memory.
-        if self._slots > self._config.slots:
-            memory = min(memory, self._config.memory_bytes_shared // self._slots)
+        if self.slots > self._config.slots:
+            memory = min(memory, self._config.memory_bytes_shared // self.slots)
         if assignment.memory_bytes:
             memory = min(memory, assignment.memory_bytes // RECORDS_SHARE)
         return memory
@@ -703,7 +630,7 @@ class Runner:
                 # A task that lends its slot keeps its process. Without a limit, such processes
                 # would pile up while the calls are slow.
                 lenders = sum(other.is_waiting for other in self._running.values())
-                if lenders < DRAINING_PER_SLOT * self._slots:
+                if lenders < DRAINING_PER_SLOT * self.slots:
                     self._lend(running, (running.assignment.job,))
             return encode(await self._services.calls(running.assignment, response))
         if isinstance(response, InputsWanted):
@@ -720,8 +647,7 @@ class Runner:
         This also records that the task's outputs depend on those values.
         """
         try:
-            records = await self._services.side_result(running.assignment, key)
-            found = SideResultFound(records)
+            found = SideResultFound(await self._services.side_result(running.assignment, key))
         except Exception as error:  # any error of coordination or storage
             found = SideResultFound(None, f"cannot read the side result {key!r}: {error}")
         # The task's cache key covers these values, so no stamp does.
@@ -808,7 +734,7 @@ class Runner:
             return pack.path
 
     def _begin(self, number: int, assignment: Assignment) -> Running:
-        self._jobs_with_files[assignment.job] = None
+        self.files.add(assignment.job)
         config = self._config
         printed = PrintBuffer(
             config.log_lines_max, config.log_lines_told, config.log_line_characters_told
@@ -817,28 +743,3 @@ class Runner:
         running = Running(assignment, clock(), printed, Stopwatch(clock, Phase.FETCHING))
         self._running[number] = running
         return running
-
-    def _discard(self, directories: list[str]) -> None:
-        """Queue directories for removal in the background."""
-        if directories:
-            self._garbage += directories
-            self._has_garbage.set()
-
-    async def _remove(self, *directories: str) -> None:
-        """Delete the directories that are queued for removal, one at a time.
-
-        Concurrent deletions could fail.
-        """
-        async with self._removing:
-            await self._disk.remove_tree(*directories)
-
-    async def _collect_garbage(self) -> None:
-        while True:
-            await self._has_garbage.wait()
-            self._has_garbage.clear()
-            while self._garbage:
-                directory = self._garbage.pop()
-                try:
-                    await self._remove(directory)
-                except OSError as error:  # the files stay until the next start
-                    logger.warning(f"event=cleanup_failed directory={directory} error={error}")

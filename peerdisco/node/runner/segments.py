@@ -272,9 +272,8 @@ class SegmentFetcher:
                 await anext(pieces)
             return
         last = b""
-        timeout = self._config.fetch_timeout_s
         async with self._rpc.fetch(
-            node, CHECK_METHOD, encode(request), timeout=timeout
+            node, CHECK_METHOD, encode(request), timeout=self._config.fetch_timeout_s
         ) as response:
             async for piece in response:
                 last = piece or last

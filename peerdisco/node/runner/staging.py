@@ -16,10 +16,10 @@ All replicas of an input are tried, those on this node first. A bundle becomes a
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
-from dataclasses import dataclass, field
 from functools import partial
 from urllib.parse import unquote, urlsplit
 
+import msgspec
 from msgspec.structs import replace
 
 from peerdisco.machine import Disk
@@ -59,8 +59,7 @@ GONE = (SegmentMissing, NoDocument, LookupError, ValueError)
 """Errors that mean that the input does not exist. After any other, a retry may help."""
 
 
-@dataclass(frozen=True, slots=True)
-class Unreadable:
+class Unreadable(msgspec.Struct, frozen=True):
     """Describes a task input that could not be read from any of its replicas.
 
     Attributes:
@@ -83,8 +82,7 @@ type Blame = Callable[[Exception | None], Awaitable[list[Unreadable]]]
 """Takes a stream's error, or None for a checksum mismatch, and returns the inputs at fault."""
 
 
-@dataclass(slots=True)
-class Staging:
+class Staging(msgspec.Struct):
     """The state of fetching one attempt's inputs, including its open streams.
 
     Attributes:
@@ -99,10 +97,10 @@ class Staging:
 
     downloads: Downloads
     hold: Callable[[str], Awaitable[str]]
-    streams: list[Stream] = field(default_factory=list)
-    blames: dict[int, Blame] = field(default_factory=dict)
-    dependencies: Dependencies = field(default_factory=Dependencies)
-    warnings: set[str] = field(default_factory=set)
+    streams: list[Stream] = msgspec.field(default_factory=list)
+    blames: dict[int, Blame] = msgspec.field(default_factory=dict)
+    dependencies: Dependencies = msgspec.field(default_factory=Dependencies)
+    warnings: set[str] = msgspec.field(default_factory=set)
     copies_blobs: bool = False
 
     @property
@@ -242,8 +240,14 @@ class Stager:
             except OSError as error:
                 unreadable.extend(await blame(error))
                 return
-            home = segment_url(bundle.node, job_directory(SEGMENTS, assignment.job))
-            staging.add(replace(stream, table=table, home=home), blame)
+            staging.add(
+                replace(
+                    stream,
+                    table=table,
+                    home=segment_url(bundle.node, job_directory(SEGMENTS, assignment.job)),
+                ),
+                blame,
+            )
 
         # Start each task at a different node, or all tasks would queue at the same nodes.
         first = assignment.task % max(1, len(bundles))
@@ -334,9 +338,12 @@ class Stager:
             return LocalInput(url, InputKind.TEXT, text=raw_text(url))
         if prefix == FILE:
             others = [other for other in given.urls if prefix_of(other) == FILE and other != url]
-            replicas = tuple(map(_file_path, others))
             return LocalInput(
-                url, InputKind.LINES, _file_path(url), size=given.size, replicas=replicas
+                url,
+                InputKind.LINES,
+                _file_path(url),
+                size=given.size,
+                replicas=tuple(map(_file_path, others)),
             )
         if prefix == BLOB and staging.copies_blobs:
             return LocalInput(url, InputKind.LINES, await staging.hold(url), size=given.size)
@@ -349,14 +356,13 @@ class Stager:
             path = await self._fetch_segment(url, spool, name)
             return LocalInput(url, InputKind.RECORDS, path, size=given.size)
         if prefix in WEB:
-            on_version = partial(staging.dependencies.versions.note, url)
             opened = await open_document(
                 url,
                 given,
                 staging.downloads,
                 name,
                 self._config,
-                on_version,
+                partial(staging.dependencies.versions.note, url),
                 self.shuffle.movers,
                 staging.warnings.add,
             )

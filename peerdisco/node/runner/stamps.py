@@ -8,8 +8,8 @@ still matches. Most tasks have an empty stamp.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
 
+import msgspec
 from blake3 import blake3
 
 from peerdisco.messages import Input
@@ -28,7 +28,6 @@ WARNINGS_MAX = 3
 """The most warnings that a stamp keeps. They are limited because the job's state stores them."""
 
 NO_VERSION = "an input has no validator, such as an ETag, or has changed just now"
-MANY_SIDE_RESULTS = f"they read more than {SIDE_RESULTS_MAX} side results"
 
 
 class Stamp(Message, frozen=True, array_like=True):
@@ -74,19 +73,18 @@ class Stamp(Message, frozen=True, array_like=True):
         if self.inputs == UNKNOWN:
             return NO_VERSION
         if len(self.side_results) > SIDE_RESULTS_MAX:
-            return MANY_SIDE_RESULTS
+            return f"they read more than {SIDE_RESULTS_MAX} side results"
         if once := [name for name, _ in self.asked if name in ("jobname", "attempt")]:
             return f"their functions use Task.{once[0]}"
         return ""
 
 
-@dataclass(slots=True)
-class Dependencies:
+class Dependencies(msgspec.Struct):
     """Collects what a running task has read, to decide later if its outputs can be reused."""
 
-    versions: InputVersions = field(default_factory=InputVersions)
-    side_results: InputVersions = field(default_factory=InputVersions)
-    observed: Observed = field(default_factory=Observed)
+    versions: InputVersions = msgspec.field(default_factory=InputVersions)
+    side_results: InputVersions = msgspec.field(default_factory=InputVersions)
+    observed: Observed = msgspec.field(default_factory=Observed)
 
     def add(self, observed: Observed) -> None:
         self.observed = observed

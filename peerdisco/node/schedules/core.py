@@ -249,9 +249,14 @@ def _plan_repeat(schedule: Schedule, now: Now) -> tuple[Cause, float]:
 
 
 def _add_run(schedule: Schedule, run: Run) -> Schedule:
-    runs = (replace(run, version=schedule.definition.version), *schedule.runs)
     return trim_history(
-        replace(schedule, runs=runs, active=schedule.definition, is_cancelled=False, dropped="")
+        replace(
+            schedule,
+            runs=(replace(run, version=schedule.definition.version), *schedule.runs),
+            active=schedule.definition,
+            is_cancelled=False,
+            dropped="",
+        )
     )
 
 
@@ -418,8 +423,9 @@ def release_hold(schedule: Schedule) -> Schedule:
     """
     if schedule.hold is None or not schedule.hold.run:
         return replace(schedule, hold=None)
-    old_tags = (*schedule.old_tags, run_logs.appends_tag(schedule.hold.run))
-    return replace(schedule, hold=None, old_tags=old_tags)
+    return replace(
+        schedule, hold=None, old_tags=(*schedule.old_tags, run_logs.appends_tag(schedule.hold.run))
+    )
 
 
 def may_append(schedule: Schedule) -> bool:

@@ -198,8 +198,11 @@ def resolve(
     if decision is Decision.ACCEPT:
         return _accept(released, hold)
     if hold.is_backfill:
-        backfills = (Interval(hold.since, hold.time, allow_shrink), *schedule.backfills)
-        return replace(released, backfills=backfills, owed_at=now.earliest)
+        return replace(
+            released,
+            backfills=(Interval(hold.since, hold.time, allow_shrink), *schedule.backfills),
+            owed_at=now.earliest,
+        )
     return replace(released, repeat_at=now.earliest, allow_shrink=allow_shrink)
 
 

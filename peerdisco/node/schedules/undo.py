@@ -21,7 +21,8 @@ from peerdisco_common.rest.file_names import file_name
 from peerdisco_common.urls import tag_name
 from peerdisco_dht import Caller
 from peerdisco_dht.errors import Conflict, Denied, NoSuchTag, NoSuchVersion
-from peerdisco_dht.tags.head import DETAIL_CHARACTERS_MAX, Event, Urls
+from peerdisco_dht.tags.head import DETAIL_CHARACTERS_MAX
+from peerdisco_dht.tags.messages import Event, Urls
 from peerdisco_dht.versions.versioned_tags import VersionedTags
 
 RACES_MAX = 50

@@ -13,7 +13,8 @@ from peerdisco_common.urls import BLOB
 from peerdisco_dht import Tags
 from peerdisco_dht.errors import NoSuchTag
 from peerdisco_dht.pacing import in_steps
-from peerdisco_dht.tags.head import HISTORY_MAX, Event
+from peerdisco_dht.tags.head import HISTORY_MAX
+from peerdisco_dht.tags.messages import Event
 
 DIGEST_BYTES = 16
 

@@ -117,7 +117,7 @@ def _parse_labels(text: str, config: NodeConfig) -> tuple[str, ...]:
         labels = checked_labels(text)
     except ValueError as error:
         raise ConfigurationError(f"invalid {_describe_option('labels')}: {error}") from None
-    # The node may announce either host to clients (see `Node.http_address`).
+    # The node may announce either host to clients (see `Invitations.http_address`).
     host = max(config.http_host, config.advertise[0], key=len)
     names = (config.name, config.zone, format_address((host, config.http_port)), ",".join(labels))
     size = len("".join(names).encode(errors="replace"))

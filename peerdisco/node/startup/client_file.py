@@ -16,7 +16,7 @@ from peerdisco.security.tokens import grant_in
 from peerdisco_common.addresses import is_loopback
 
 if TYPE_CHECKING:
-    from peerdisco.node.node import Node
+    from peerdisco.node.assembly import Node
 
 RENEW_AFTER_S = 86400.0
 """The token is renewed at this age, so that a reader gets a token that is far from expiring."""
@@ -36,7 +36,7 @@ def maintain_client_file(root: Path) -> Iterator[Callable[[Node], None]]:
 
         def start(node: Node) -> None:
             if not is_loopback(node.config.http_host):
-                client = node.client_string()
+                client = node.invitations.client_string()
                 own_client.save(root, client)
                 renewing = asyncio.create_task(_renew(node, root, client))  # noqa: TID251 - a group would wrap the node's errors
                 stack.callback(renewing.cancel)
@@ -56,7 +56,7 @@ async def _renew(node: Node, root: Path, client: str) -> None:
     while True:
         await asyncio.sleep(CHECK_INTERVAL_S)
         is_due = now() > issued_at + RENEW_AFTER_S or not verify(client)
-        current = node.client_string("" if is_due else grant_in(client))
+        current = node.invitations.client_string("" if is_due else grant_in(client))
         if current == client:
             continue
         try:

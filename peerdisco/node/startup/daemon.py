@@ -1,7 +1,7 @@
 """Runs one node as a process, from its command-line options until a signal stops it.
 
 The command `peerdisco` calls `run`, which blocks until the node has stopped. The checks before a
-node starts are in `startup.py`, and the node's components are in `node.py`. `embedded.py` instead
+node starts are in `startup.py`, and its components are in `assembly.py`. `embedded.py` instead
 runs the node of a program that has no cluster.
 """
 
@@ -62,10 +62,10 @@ from peerdisco.host.processes.deployer import host_deployer
 from peerdisco.host.service_manager import ServiceManager
 from peerdisco.host.worker_user import worker_user
 from peerdisco.machine import CorruptStore, Machine, Setting
+from peerdisco.node.assembly import Node
 from peerdisco.node.joining.adoption import finish_adoption
 from peerdisco.node.joining.forgotten import read_forgotten
 from peerdisco.node.joining.seed_joiner import known_addresses
-from peerdisco.node.node import Node
 from peerdisco.node.recovery.advice import advise_rejoining
 from peerdisco.node.runner.config import NICENESS_MAX
 from peerdisco.node.startup.capacity import configure_capacity
@@ -408,11 +408,13 @@ def _build_welcome(node: Node, root: Path) -> str:
     Output that does not go to a terminal may end up in a log that other people can read. In that
     case, the message contains commands that print the tokens, instead of the tokens themselves.
     """
-    join = " ".join((node.join_command(), *map(shlex.quote, node.join_options())))
-    client = format_address(node.http_address)
+    join = " ".join(
+        (node.invitations.join_command(), *map(shlex.quote, node.invitations.join_options()))
+    )
+    client = format_address(node.invitations.http_address)
     is_private = is_loopback(node.config.http_host)  # Clients need no token on loopback.
     if not is_private:
-        client = node.client_string()
+        client = node.invitations.client_string()
     if not sys.stdout.isatty():
         if not is_private:
             client = f"$(cat {shlex.quote(str(root / CLIENT_PATH))})"
@@ -428,7 +430,7 @@ def _build_welcome(node: Node, root: Path) -> str:
         count += f", {silent} of which {'has' if silent == 1 else 'have'} not responded yet"
     return (
         f"Node {node.config.name} runs in {count}. Data: {root}\n"
-        f"  Look:    {node.web_address}\n"
+        f"  Look:    {node.invitations.web_address}\n"
         f"  Join:    {join}\n"
         f"  Use:     PEERDISCO={client} python your_job.py"
     )
@@ -446,10 +448,9 @@ class _StopSignals:
         self.is_stopping = False
         self._was_terminated = False
         self._stop = stop
-        loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
             if number is not signal.SIGHUP or signal.getsignal(number) is not signal.SIG_IGN:
-                loop.add_signal_handler(number, self._on_signal, number)
+                asyncio.get_running_loop().add_signal_handler(number, self._on_signal, number)
 
     def _on_signal(self, number: signal.Signals) -> None:
         if number is not signal.SIGHUP:

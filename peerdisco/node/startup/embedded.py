@@ -20,7 +20,7 @@ from peerdisco.host.processes.forked_parent import ForkedParent, LazyProcesses
 from peerdisco.host.program_directory import ProgramDirectory
 from peerdisco.host.program_link import ProgramLink
 from peerdisco.host.storage.folder_memo_store import FolderMemoStore
-from peerdisco.node.node import Node
+from peerdisco.node.assembly import Node
 from peerdisco.node.startup import leftovers, moving
 from peerdisco.node.startup.capacity import configure_capacity, read_embedded_options
 from peerdisco.node.startup.local_directory import LocalDirectory
@@ -119,7 +119,7 @@ class Embedded:
     async def _serve_program(self, node: Node) -> bool:
         """Return when the node must stop, with True if only tags are left in their directory."""
         if not self._has_started:
-            self._program.tell(node.http_address)
+            self._program.tell(node.invitations.http_address)
         self._has_started, self._is_down = True, False
         await self._program.wake.wait()
         if self._has_moved:

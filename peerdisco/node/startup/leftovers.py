@@ -12,10 +12,10 @@ from peerdisco.errors import PeerdiscoError
 from peerdisco.host.machine import host_machine
 from peerdisco.host.processes.forked_parent import LazyProcesses
 from peerdisco.host.storage.disk import sync_directory
+from peerdisco.node.assembly import Node
 from peerdisco.node.coordination.errors import JobUnreachable, NoSuchJob
 from peerdisco.node.coordination.ports import STORAGE_ERRORS
 from peerdisco.node.joining.identity import GENERATION_PATH
-from peerdisco.node.node import Node
 from peerdisco.node.startup.local_node import configure_alone, run_during
 from peerdisco.node.startup.startup import save_text
 from peerdisco.node.status.pauses import PATH, Pause

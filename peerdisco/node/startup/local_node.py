@@ -10,7 +10,8 @@ from peerdisco.config import LOOPBACK, NodeConfig
 from peerdisco.host.free_ports import free_ports
 from peerdisco.host.local_tokens import publish_token
 from peerdisco.machine import Machine
-from peerdisco.node.node import Node, run_node
+from peerdisco.node.assembly import Node
+from peerdisco.node.node import run_node
 from peerdisco.security.socket_owner import kernel_reports_users
 from peerdisco_common.addresses import is_loopback
 

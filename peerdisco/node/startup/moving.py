@@ -85,10 +85,11 @@ def _merge_blob(key: bytes, own_data: bytes, index: MetadataStore) -> bytes:
     own, other = decode(own_data, BlobRow), decode(data, BlobRow)
     if own.where is Where.NOWHERE:
         return data
-    merged = replace(
-        own,
-        pins=pins.merge(other.pins, own.pins),
-        lease=max(own.lease, other.lease),
-        touched=other.touched,
+    return encode(
+        replace(
+            own,
+            pins=pins.merge(other.pins, own.pins),
+            lease=max(own.lease, other.lease),
+            touched=other.touched,
+        )
     )
-    return encode(merged)

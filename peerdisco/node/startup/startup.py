@@ -257,8 +257,7 @@ def find_busy_port(peer_host: str, peer: int, client_host: str, client: int) -> 
         try:
             # A name may have several addresses, and "all interfaces" covers both IPv4 and IPv6.
             interface = None if host in ("", "::") else host
-            flags = socket.AI_PASSIVE
-            found = socket.getaddrinfo(interface, port, type=kind, flags=flags)
+            found = socket.getaddrinfo(interface, port, type=kind, flags=socket.AI_PASSIVE)
             for family, _, _, _, address in found:
                 tried_host = str(address[0])
                 _try_to_bind(family, kind, address, is_one_of_many=len(found) > 1)

@@ -6,13 +6,12 @@ few tags of each kind by gossip, so that `peerdisco status` can name them.
 
 import asyncio
 from collections.abc import Iterable
-from contextlib import suppress
 from heapq import nsmallest
 from itertools import count
 
 from msgspec.structs import replace
 
-from peerdisco_common.codec import BadMessage, Message, decode, decode_or, encode
+from peerdisco_common.codec import Message, decode_or, encode
 from peerdisco_dht import Layout, Storage
 from peerdisco_gossip import Member, Membership
 
@@ -91,10 +90,10 @@ def find_losses(living: Iterable[Member], layout: Layout) -> Losses:
 
     The search counts as unfinished until it has covered every node that was given up.
     """
-    announced = [Losses()]
-    for value in filter(None, (member.metadata.get(LOSSES) for member in living)):
-        with suppress(BadMessage):
-            announced.append(decode(value, Losses))
+    announced = [
+        Losses(),
+        *(decode_or(member.metadata.get(LOSSES), Losses, Losses()) for member in living),
+    ]
     losses = max(announced, key=lambda losses: (losses.given_up, losses.blobs, losses.is_searching))
     return replace(losses, is_searching=losses.is_searching or losses.given_up < len(layout.lost))
 

@@ -140,8 +140,7 @@ class Feed:
             count = layout.placement.register_set_size
             self._add(_EventText("layout", f"Tags and jobs now get {count} replicas"))
         if before.previous and not layout.previous:
-            text = "Rebalancing of tags is complete"
-            self._add(_EventText("layout", text, Level.GOOD))
+            self._add(_EventText("layout", "Rebalancing of tags is complete", Level.GOOD))
 
     def _count_ephemeral(self, what: str) -> None:
         now = self._wall_time()
@@ -161,9 +160,10 @@ class Feed:
     def _add(self, news: _EventText, node: str = "") -> None:
         self._number += 1
         name = self._name_of(node) if node else ""
-        at = self._wall_time()
         self._events.append(
-            ClusterEvent(number=self._number, at=at, node=node, name=name, **news._asdict())
+            ClusterEvent(
+                number=self._number, at=self._wall_time(), node=node, name=name, **news._asdict()
+            )
         )
 
 

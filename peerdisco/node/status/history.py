@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 
 from peerdisco.node.status.usage import Usage
+from peerdisco_common.background import loop_time
 from peerdisco_common.codec import Message
 from peerdisco_common.rest.activity import Point
 
@@ -65,8 +66,7 @@ class Sampler:
 
     async def run(self) -> None:
         """Take samples until cancelled."""
-        now = asyncio.get_running_loop().time
-        began = now()
+        began = loop_time()
         while True:
             wall = self._wall_time()
             await asyncio.sleep((round(wall / STEP_S) + 1) * STEP_S - wall)
@@ -75,10 +75,10 @@ class Sampler:
             while self._samples and self._samples[-1].step >= step:  # The clock was set back.
                 self._samples.pop()
             self._samples.append(
-                UsageSample(step, _compute_values(self.latest, usage, now() - began))
+                UsageSample(step, _compute_values(self.latest, usage, loop_time() - began))
             )
             self.latest = usage
-            began = now()
+            began = loop_time()
 
     def samples(self, wanted: SamplesWanted) -> Samples:
         """Return this node's resource usage samples for the time range in `wanted`.

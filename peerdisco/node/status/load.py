@@ -16,6 +16,7 @@ from msgspec.structs import asdict, replace
 from peerdisco.node.status.facts import LOAD_KEY, NodeLoad, NodeUse, load_of
 from peerdisco.spec.resources import Reserved
 from peerdisco_common.addresses import Address
+from peerdisco_common.background import set_within
 from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_dht import Condition, Layout, Storage
 from peerdisco_gossip import Datagrams, Member, Membership, MemberState
@@ -142,9 +143,7 @@ class Loads:
             self._reports[self._me] = PolledLoad(use, announced)
             self._update_own_use()
             health.news.clear()
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(INTERVAL_S):
-                    await health.news.wait()
+            await set_within(health.news, INTERVAL_S)
 
     def _update_own_use(self) -> NodeUse:
         """Refresh and return this node's current slot, memory and GPU usage and attempt counts."""

@@ -9,7 +9,6 @@ import contextlib
 import logging
 import math
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, cast
 
@@ -21,7 +20,7 @@ from peerdisco.node.status.agreement import Comparison
 from peerdisco.node.status.facts import name_of
 from peerdisco.node.status.history import Samples, SamplesWanted, Sum
 from peerdisco.node.status.reports import MembershipView
-from peerdisco_common.background import Spawn, background, set_within
+from peerdisco_common.background import Spawn, background, loop_time, set_within
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_common.rest.activity import Agreement, History, NodeActivity, NodeLog
@@ -48,8 +47,7 @@ STEPS_PER_ROUND_MAX = 3
 SILENT = "it has not responded yet"
 
 
-@dataclass(slots=True)
-class _CachedRequest:
+class _CachedRequest(msgspec.Struct):
     """A cached report from other nodes, such as a node's activity, log or usage history.
 
     Attributes:
@@ -61,7 +59,7 @@ class _CachedRequest:
     response: Any = None
     due_at: float = -math.inf
     renewed: asyncio.Event | None = None
-    total: Sum = field(default_factory=Sum)
+    total: Sum = msgspec.field(default_factory=Sum)
 
 
 class ReportFetcher:
@@ -80,7 +78,6 @@ class ReportFetcher:
         own_view: Callable[[], MembershipView],
         name_of: Callable[[str], str],
     ) -> None:
-        self._me = me
         self._peers = peers
         self._membership = membership
         self._wall_time = wall_time
@@ -129,20 +126,19 @@ class ReportFetcher:
 
         `ask` returns a new response, and the seconds for which that response stays fresh.
         """
-        now = asyncio.get_running_loop().time
 
         async def renew(done: asyncio.Event) -> None:
             try:
                 request.response, fresh_s = await ask()
-                request.due_at = now() + fresh_s
+                request.due_at = loop_time() + fresh_s
             except Exception:  # A fault in a page must never stop the node.
                 logger.exception("lookout_failed")
             finally:
                 request.renewed = None
                 done.set()
 
-        if request.renewed is None and now() >= request.due_at and self._spawn is not None:
-            if now() >= request.due_at + OUTDATED_S:
+        if request.renewed is None and loop_time() >= request.due_at and self._spawn is not None:
+            if loop_time() >= request.due_at + OUTDATED_S:
                 request.response = None
             request.renewed = asyncio.Event()
             self._spawn(renew(request.renewed))
@@ -198,8 +194,12 @@ class ReportFetcher:
                 for _ in range(min(CALLS_MAX, len(waiting))):
                     group.create_task(poll_waiting_nodes())
         silent = [member for member in members if member.id not in heard]
-        missing = tuple(sorted(map(name_of, filter(_is_expected, silent))))
-        found = History(step_s=step_s, until=until * step_s, points=total.points(), missing=missing)
+        found = History(
+            step_s=step_s,
+            until=until * step_s,
+            points=total.points(),
+            missing=tuple(sorted(map(name_of, filter(_is_expected, silent)))),
+        )
         return found, (until + steps + SAMPLE_DELAY) * step_s - self._wall_time()
 
     async def _compare_views(self) -> tuple[Agreement, float]:
@@ -211,7 +211,7 @@ class ReportFetcher:
                 for peer in others
             }
         views = {peer: call.result() for peer, call in calls.items()}
-        now = asyncio.get_running_loop().time()
+        now = loop_time()
         return self._comparison.judge(self._own_view(), views, now), AGREEMENT_FRESH_S
 
 

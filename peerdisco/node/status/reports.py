@@ -102,22 +102,23 @@ class Reports:
             for attempt in running[:TASKS_MAX]
         )
         environments = self._machine.environments.states()
-        activity = NodeActivity(
-            started_at=usage.started_at,
-            cpus_used=self._measure_cpus(usage),
-            cpus=usage.cpus,
-            memory_used_bytes=usage.node_memory_bytes + usage.tasks_memory_bytes,
-            memory_bytes=usage.memory_bytes,
-            memory_available_bytes=usage.memory_available_bytes,
-            tasks_done=usage.attempts_succeeded,
-            tasks_failed=usage.attempts_failed_transiently + usage.attempts_failed_permanently,
-            tasks_running=len(running),
-            tasks=tuple(tasks),
-            jobs_active=usage.jobs_active,
-            jobs=tuple(self._jobs.active()[:JOBS_MAX]),
-            environments=tuple(EnvironmentView(**asdict(state)) for state in environments),
+        return msgpack.encode(
+            NodeActivity(
+                started_at=usage.started_at,
+                cpus_used=self._measure_cpus(usage),
+                cpus=usage.cpus,
+                memory_used_bytes=usage.node_memory_bytes + usage.tasks_memory_bytes,
+                memory_bytes=usage.memory_bytes,
+                memory_available_bytes=usage.memory_available_bytes,
+                tasks_done=usage.attempts_succeeded,
+                tasks_failed=usage.attempts_failed_transiently + usage.attempts_failed_permanently,
+                tasks_running=len(running),
+                tasks=tuple(tasks),
+                jobs_active=usage.jobs_active,
+                jobs=tuple(self._jobs.active()[:JOBS_MAX]),
+                environments=tuple(EnvironmentView(**asdict(state)) for state in environments),
+            )
         )
-        return msgpack.encode(activity)
 
     def _measure_cpus(self, usage: Usage) -> float:
         """Return the average number of CPU cores in use since an earlier usage snapshot."""

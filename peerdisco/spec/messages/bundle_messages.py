@@ -88,8 +88,7 @@ class Sums(Message, frozen=True, array_like=True):
         """Build the sums from a mapping of partition labels to (size, records) pairs."""
         labels = tuple(sorted(totals))
         sizes = tuple([totals[label][0] for label in labels])
-        records = tuple([totals[label][1] for label in labels])
-        return cls(labels, sizes, records)
+        return cls(labels, sizes, tuple([totals[label][1] for label in labels]))
 
     def between(self, first: int, last: int) -> tuple[int, int]:
         """Return the total bytes and records of the partitions `first` to `last`, inclusive."""

@@ -97,8 +97,9 @@ def create_group(failing: Failing, example: Example, traceback: str = "") -> Err
 def locate_group(group: ErrorGroup, stage: str, node: str, at: float, task: int = -1) -> ErrorGroup:
     """Add the stage, node and time of an attempt to a group of its errors."""
     examples = tuple(replace(example, node=node, task=task) for example in group.examples)
-    nodes = ((node, group.count),)
-    return replace(group, examples=examples, stage=stage, nodes=nodes, first_at=at, last_at=at)
+    return replace(
+        group, examples=examples, stage=stage, nodes=((node, group.count),), first_at=at, last_at=at
+    )
 
 
 def with_group(

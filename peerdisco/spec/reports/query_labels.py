@@ -22,8 +22,7 @@ def label_query(plan: Sequence[PlanStep]) -> str:
     Words are never cut, so that credentials can still be recognized and masked.
     """
     if plan and plan[-1].sql:
-        lines = plan[-1].sql.splitlines()
-        parts = [line for line in lines if not line.lstrip().startswith("--")]
+        parts = [line for line in plan[-1].sql.splitlines() if not line.lstrip().startswith("--")]
         text = " ".join(parts)[: LABEL_CHARACTERS_MAX * 10]
     else:
         # Queries on the same sources tend to differ in their last steps.

@@ -1,7 +1,4 @@
-"""Measures how much time task attempts spend in each phase, such as fetching or sorting.
-
-Pure: it does no I/O and reads no clock.
-"""
+"""Measures how much time task attempts spend in each phase, such as fetching or sorting."""
 
 import enum
 from collections.abc import Callable

@@ -28,7 +28,7 @@ from peerdisco.spec.writing.write_summaries import REPLACED_TABLE
 
 if TYPE_CHECKING:
     from peerdisco_common.rest.messages import TagEvent
-    from peerdisco_dht.tags.head import Event
+    from peerdisco_dht.tags.messages import Event
 
 TABLE = "table"
 """The write may replace a table under the rules of this module."""

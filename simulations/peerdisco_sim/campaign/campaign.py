@@ -19,7 +19,6 @@ from pathlib import Path
 
 import msgspec
 
-from peerdisco.host.hardware.allowance import allowed_cores
 from peerdisco_sim.campaign.execute import check
 from peerdisco_sim.campaign.result import (
     Result,
@@ -179,16 +178,10 @@ def any_seed() -> int:
     return secrets.randbelow(1 << 40)
 
 
-def processors() -> int:
-    """Return the number of runs that may execute concurrently on this machine."""
-    return allowed_cores()
-
-
 def _save_failed_schedule(directory: Path, schedule: Schedule, result: Result) -> None:
     why = f"{result.violations[0].name}: {result.violations[0].line()}"[:200]
     name = result.label.replace(" ", "-").removesuffix(".json")
-    named = msgspec.structs.replace(schedule, why=why)
-    (directory / f"{name}.json").write_bytes(named.encode())
+    (directory / f"{name}.json").write_bytes(msgspec.structs.replace(schedule, why=why).encode())
 
 
 def _display_path(path: Path) -> str:

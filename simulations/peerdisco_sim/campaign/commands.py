@@ -10,13 +10,13 @@ from pathlib import Path
 import click
 import msgspec
 
+from peerdisco.host.hardware.allowance import allowed_cores
 from peerdisco_sim.campaign.campaign import (
     CORPUS,
     Campaign,
     any_seed,
     corpus_runs,
     file_run,
-    processors,
     run_campaign,
     swarm_run,
     swarm_runs,
@@ -27,7 +27,6 @@ from peerdisco_sim.campaign.result import Result, result_of, summary
 from peerdisco_sim.campaign.runner import Run
 from peerdisco_sim.campaign.shrink import RUNS_MAX, NotFailing, Shrinker
 from peerdisco_sim.run.schedule import BadSchedule, decode_schedule
-from peerdisco_sim.world.recorder import TimedEvent
 
 
 @click.command()
@@ -53,7 +52,7 @@ def replay(file: Path, events: bool, log_level: str, digest: bool, as_json: bool
         return
     if events:
         for event in outcome.events:
-            click.echo(_format_event(event))
+            click.echo(f"{event.at:10.4f} {event.node:10} {event.kind:12} {event.detail}")
     click.echo(result.text())
     if as_json:
         click.echo(summary([result]))
@@ -86,7 +85,7 @@ def shrink(
     if (file is None) == (seed is None):
         raise click.UsageError("pass a FILE or --seed")
     run = swarm_run(seed) if seed is not None else _load_run(file or Path())
-    shrinker = Shrinker(processes=jobs or processors(), runs_max=runs, say=_to_stderr)
+    shrinker = Shrinker(processes=jobs or allowed_cores(), runs_max=runs, say=_to_stderr)
     try:
         shrunk = shrinker.shrink(run.schedule)
     except NotFailing as error:
@@ -99,8 +98,9 @@ def shrink(
     else:
         click.echo(schedule.encode().decode())
     if as_json:
-        replay = f"peerdisco simulate replay {shlex.quote(str(output or '-'))}"
-        result = msgspec.structs.replace(shrunk.result, replay=replay)
+        result = msgspec.structs.replace(
+            shrunk.result, replay=f"peerdisco simulate replay {shlex.quote(str(output or '-'))}"
+        )
         click.echo(summary([result], rule=violation.name, runs=shrunk.runs))
 
 
@@ -114,7 +114,9 @@ def corpus(directory: Path, jobs: int | None, as_json: bool) -> None:
         runs = corpus_runs(directory)
     except BadSchedule as error:
         raise click.ClickException(str(error)) from None
-    campaign = run_campaign(runs, processes=jobs or processors(), show=make_result_printer(False))
+    campaign = run_campaign(
+        runs, processes=jobs or allowed_cores(), show=make_result_printer(False)
+    )
     conclude(campaign, as_json)
 
 
@@ -138,7 +140,7 @@ def soak(
     _to_stderr(f"seeds from {first}")
     campaign = run_campaign(
         swarm_runs(first, None),
-        processes=jobs or processors(),
+        processes=jobs or allowed_cores(),
         until=time.monotonic() + 60 * minutes,
         repeat_share=0.0,
         show=make_result_printer(True),
@@ -187,10 +189,6 @@ def _load_run(file: Path) -> Run:
         return file_run(file)
     except (BadSchedule, OSError) as error:
         raise click.ClickException(str(error)) from None
-
-
-def _format_event(event: TimedEvent) -> str:
-    return f"{event.at:10.4f} {event.node:10} {event.kind:12} {event.detail}"
 
 
 def _to_stderr(text: str) -> None:

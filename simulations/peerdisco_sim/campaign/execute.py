@@ -7,7 +7,6 @@ workloads run their final checks.
 """
 
 import dataclasses
-import itertools
 import logging
 import math
 import time
@@ -15,13 +14,13 @@ import traceback
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import MappingProxyType
-from typing import Any, Protocol, runtime_checkable
+from typing import Any, Protocol
 
 from peerdisco_gossip import MemberState
 from peerdisco_sim.checkers import CHECKERS
 from peerdisco_sim.checkers.marks import merge_marks
 from peerdisco_sim.network.network import Conditions
-from peerdisco_sim.run.arena import Arena, Checker, Phase, Workload
+from peerdisco_sim.run.arena import Arena, Phase, Workload
 from peerdisco_sim.run.injector import Injector, check_fault
 from peerdisco_sim.run.schedule import BadSchedule, Fault, Schedule, check_params
 from peerdisco_sim.run.settings import EXPLICIT_ONLY, GUARANTEES, RANGES
@@ -50,14 +49,6 @@ class Watcher(Protocol):
 
     def begin(self, arena: Arena) -> None:
         """Install hooks in the simulated cluster (`arena`), before any node starts."""
-
-
-@runtime_checkable
-class Settling(Protocol):
-    """A checker that makes the recovery phase wait until some condition holds."""
-
-    def waiting_for(self) -> str:
-        """Describe the condition that does not hold yet, or return "" if the cluster is settled."""
 
 
 @dataclass(slots=True)
@@ -174,7 +165,7 @@ class _Execution:
         self.injector = Injector(self.arena, self.conditions)
         self.trust = Trust(self.injector)
         names = schedule.checkers or tuple(CHECKERS)
-        self.checkers: list[Checker] = [CHECKERS[name]() for name in names]
+        self.checkers = [CHECKERS[name](self.arena) for name in names]
         self.workloads: list[Workload] = [
             workloads[spec.kind](spec.params) for spec in schedule.workloads
         ]
@@ -202,9 +193,8 @@ class _Execution:
     def _boot(self) -> None:
         self.arena.enter(Phase.BOOT)
         for checker in self.checkers:
-            checker.begin(self.arena)
-        count = self.schedule.nodes
-        for number in range(1, count + 1):
+            checker.begin()
+        for number in range(1, self.schedule.nodes + 1):
             self.arena.add_node(f"n{number}")
         self.arena.born = dict.fromkeys(self.arena.born, 0.0)
         self._wait_until_clear(self._describe_unbooted, BOOT_S_MAX)
@@ -274,7 +264,9 @@ class _Execution:
     def _describe_unfinished(self) -> str:
         """Describe what the repaired nodes still have to do, or return "" if they have finished."""
         if self._running:
-            names = ", ".join(part.name for part in self.workloads if not _is_done(part))
+            names = ", ".join(
+                part.name for part in self.workloads if not getattr(part, "done", False)
+            )
             return f"workloads still run: {names}"
         arena = self.arena
         down = [name for name in arena.core if arena.node(name) is None]
@@ -282,19 +274,19 @@ class _Execution:
             return f"not ready: {', '.join(down)}"
         if self.schedule.heal and (unseen := self._describe_unseen()):
             return unseen
-        waiting = (part.waiting_for() for part in self.checkers if isinstance(part, Settling))
-        return next(itertools.chain(filter(None, waiting), [""]))
+        waiting = (part.waiting_for() for part in self.checkers)
+        return next(filter(None, waiting), "")
 
     def _describe_unseen(self) -> str:
         """Describe a repaired node that does not see another repaired node as alive.
 
         Returns "" if they all see each other.
         """
-        nodes = {name: self.arena.node(name) for name in self.arena.core}
-        ids = {n: node.identity.node_id for n, node in nodes.items() if node is not None}
+        nodes = self.arena.nodes(self.arena.core)
+        ids = {name: node.identity.node_id for name, node in nodes.items()}
         for name, node in nodes.items():
             for other, node_id in ids.items():
-                member = node.membership.member(node_id) if node is not None else None
+                member = node.membership.member(node_id)
                 if member is None or member.state is not MemberState.ALIVE:
                     return f"{name} does not see {other} alive"
         return ""
@@ -331,7 +323,3 @@ class _Execution:
             ),
             facts={k: v for w in self.workloads for k, v in getattr(w, "facts", {}).items()},
         )
-
-
-def _is_done(workload: Workload) -> bool:
-    return bool(getattr(workload, "done", False))

@@ -131,11 +131,8 @@ def make_aborted_result(
 
 def list_unused(results: Iterable[Result]) -> list[str]:
     """Return a message for each kind of fault and each setting that no run used."""
-    kinds: dict[str, None] = {}
-    knobs: dict[str, None] = {}
-    for result in results:
-        kinds |= dict.fromkeys(result.faults)
-        knobs |= dict.fromkeys(result.knobs)
+    kinds = {kind for result in results for kind in result.faults}
+    knobs = {name for result in results for name in result.knobs}
     missing = [f"the fault {kind} never happened" for kind in FAULTS if kind not in kinds]
     return missing + [
         f"the setting {name} was never varied" for name in RANGES if name not in knobs
@@ -144,9 +141,7 @@ def list_unused(results: Iterable[Result]) -> list[str]:
 
 def list_unreached(results: Iterable[Result]) -> list[str]:
     """Return a message for each rare code path in `MARKS` that no run has reached."""
-    marks: dict[str, None] = {}
-    for result in results:
-        marks |= dict.fromkeys(name for name, count in result.marks.items() if count)
+    marks = {name for result in results for name, count in result.marks.items() if count}
     return [f"never reached: {words}" for name, words in MARKS.items() if name not in marks]
 
 

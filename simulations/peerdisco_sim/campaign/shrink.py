@@ -163,22 +163,21 @@ def _shrink_duration(schedule: Schedule, judge: Judge) -> Schedule:
     last = max((fault.at for fault in schedule.faults), default=0.0)
     lengths = [length for length in (last + AFTER_S,) if length < schedule.duration_s]
     candidates = [msgspec.structs.replace(schedule, duration_s=length) for length in lengths]
-    failing = judge(candidates)
-    return schedule if failing is None else candidates[failing]
+    return _choose_failing(candidates, schedule, judge)
 
 
 def _shrink_nodes(schedule: Schedule, judge: Judge) -> Schedule:
     candidates = [
         msgspec.structs.replace(schedule, nodes=nodes) for nodes in range(1, schedule.nodes)
     ]
-    failing = judge(candidates)
-    return schedule if failing is None else candidates[failing]
+    return _choose_failing(candidates, schedule, judge)
 
 
 def _shrink_settings(schedule: Schedule, judge: Judge) -> Schedule:
     def with_settings(names: Sequence[str]) -> Schedule:
-        knobs = {name: schedule.knobs[name] for name in names}
-        return msgspec.structs.replace(schedule, knobs=knobs)
+        return msgspec.structs.replace(
+            schedule, knobs={name: schedule.knobs[name] for name in names}
+        )
 
     return with_settings(minimize(tuple(schedule.knobs), with_settings, judge))
 
@@ -186,21 +185,22 @@ def _shrink_settings(schedule: Schedule, judge: Judge) -> Schedule:
 def _restore_defaults(schedule: Schedule, judge: Judge) -> Schedule:
     """Try the default network, uniform nodes, and the default parameters of each fault."""
     if schedule.network:
-        plain = msgspec.structs.replace(schedule, network={})
-        if judge([plain]) is not None:
-            schedule = plain
+        schedule = _choose_failing([msgspec.structs.replace(schedule, network={})], schedule, judge)
     if schedule.places:
-        plain = msgspec.structs.replace(schedule, places=())
-        if judge([plain]) is not None:
-            schedule = plain
+        schedule = _choose_failing([msgspec.structs.replace(schedule, places=())], schedule, judge)
     for index, fault in enumerate(schedule.faults):
         if fault.params:
             faults = list(schedule.faults)
             faults[index] = msgspec.structs.replace(fault, params={})
             plain = msgspec.structs.replace(schedule, faults=tuple(faults))
-            if judge([plain]) is not None:
-                schedule = plain
+            schedule = _choose_failing([plain], schedule, judge)
     return schedule
+
+
+def _choose_failing(candidates: Sequence[Schedule], current: Schedule, judge: Judge) -> Schedule:
+    """Return the first candidate that still fails, or `current` if none does."""
+    failing = judge(candidates)
+    return current if failing is None else candidates[failing]
 
 
 def minimize[T](

@@ -257,29 +257,27 @@ def generate(
     is random too, unless `nodes` is given.
     """
     may_last = nodes is None and duration_s >= DURATION_S and "duties" in workloads
-    if may_last and stream(seed, "swarm", "lasting").random() < LASTING_FAULT_SHARE:
+    if may_last and _is_chosen(seed, "lasting", LASTING_FAULT_SHARE):
         return with_lasting_fault(seed)
-    if may_last and stream(seed, "swarm", "uploads").random() < SLOW_LINKS_SHARE:
+    if may_last and _is_chosen(seed, "uploads", SLOW_LINKS_SHARE):
         return with_slow_links(seed, megabits=stream(seed, "swarm", "rate").choice((2, 5, 10)))
     schedule = _draw_base_schedule(seed, workloads, duration_s, nodes)
-    is_restored = nodes is None and stream(seed, "swarm", "restored").random() < RESTORE_SHARE
+    is_restored = nodes is None and _is_chosen(seed, "restored", RESTORE_SHARE)
     # Some workloads stop nodes by themselves, or expect that no version of a tag is lost.
     if is_restored and not {"upgrade", "versions"} & {spec.kind for spec in schedule.workloads}:
         return with_restored_disk(schedule)
-    if nodes is None and stream(seed, "swarm", "faulty").random() < FAULTY_NODE_SHARE:
+    if nodes is None and _is_chosen(seed, "faulty", FAULTY_NODE_SHARE):
         return with_faulty_node(schedule)
     kinds = {spec.kind for spec in schedule.workloads}
-    is_counted = (
-        stream(seed, "swarm", "counted").random() < COUNTED_SHARE and "repeats" in workloads
-    )
+    is_counted = _is_chosen(seed, "counted", COUNTED_SHARE) and "repeats" in workloads
     if is_counted and kinds.intersection(COUNTED_WORK) and not kinds & {"upgrade", "turnover"}:
         schedule = with_uncertain_copies(schedule)
-    if stream(seed, "swarm", "movers").random() < MOVER_FAULTS_SHARE:
+    if _is_chosen(seed, "movers", MOVER_FAULTS_SHARE):
         schedule = _with_mover_faults(schedule)
-    if nodes is None and stream(seed, "swarm", "ephemeral").random() < EPHEMERAL_SHARE:
+    if nodes is None and _is_chosen(seed, "ephemeral", EPHEMERAL_SHARE):
         return with_ephemeral(schedule)
     is_largest = nodes is None and schedule.nodes == max(SIZES)
-    if is_largest and stream(seed, "swarm", "large").random() < LARGE_SHARE:
+    if is_largest and _is_chosen(seed, "large", LARGE_SHARE):
         return with_zones(schedule)
     return schedule
 
@@ -437,18 +435,18 @@ def _draw_base_schedule(
     if any(spec.kind == "upgrade" for spec in work):
         knobs["coordination.wire"] = OLDEST_WIRE
     for kind, share in (("scatter", SCATTER_SHARE), ("total_order", TOTAL_ORDER_SHARE)):
-        if stream(seed, "swarm", kind).random() < share and kind in workloads:
+        if _is_chosen(seed, kind, share) and kind in workloads:
             work = tuple(WorkloadSpec(kind) if spec.kind in PLAIN_JOBS else spec for spec in work)
             work = tuple({spec.kind: spec for spec in work}.values())
     if any(spec.kind in ("pipeline", "scatter", "total_order") for spec in work):
         # These workloads need the newest wire version.
         knobs.pop("coordination.wire", None)
         work = tuple(spec for spec in work if spec.kind != "upgrade")
-        if stream(seed, "swarm", "foreign").random() < FOREIGN_SHARE:
+        if _is_chosen(seed, "foreign", FOREIGN_SHARE):
             work = tuple(
                 WorkloadSpec("foreign") if spec.kind == "pipeline" else spec for spec in work
             )
-    if "written" in workloads and stream(seed, "swarm", "written").random() < WRITTEN_SHARE:
+    if "written" in workloads and _is_chosen(seed, "written", WRITTEN_SHARE):
         work = tuple(WorkloadSpec("written") if spec.kind == "scatter" else spec for spec in work)
     if [spec.kind for spec in work] == ["operator"]:
         # The operator needs data that a drained node could lose.
@@ -462,12 +460,11 @@ def _draw_base_schedule(
         network=_draw_network(draws),
         workloads=work,
         faults=draw_faults(stream(seed, "swarm", "faults"), duration_s),
-        trusting=stream(seed, "swarm", "trust").random() < TRUSTING_SHARE,
+        trusting=_is_chosen(seed, "trust", TRUSTING_SHARE),
     )
     if any(spec.kind == "written" for spec in work):
         schedule = _with_full_disks(schedule)
-    is_equipped = stream(seed, "swarm", "resources").random() < RESOURCES_SHARE
-    if is_equipped and "resources" in workloads:
+    if (_is_chosen(seed, "resources", RESOURCES_SHARE)) and "resources" in workloads:
         return with_resources(schedule)
     for name, share, kinds in (
         ("has items", ITEMS_SHARE, ITEM_JOBS),
@@ -478,9 +475,7 @@ def _draw_base_schedule(
         ("appends", APPENDS_SHARE, ("appends",)),
         ("limited", LIMITED_SHARE, ("limited",)),
     ):
-        if stream(seed, "swarm", name).random() < share and all(
-            needed in workloads for needed in kinds
-        ):
+        if _is_chosen(seed, name, share) and all(needed in workloads for needed in kinds):
             schedule = _with_first(schedule, kinds)
             with_faults = {
                 "dirty": with_lost_sources,
@@ -494,19 +489,16 @@ def _draw_base_schedule(
 def _draw_special_work(schedule: Schedule, workloads: Mapping[str, object]) -> Schedule:
     """For some seeds, replace the workloads with one that needs special faults or settings."""
     seed = schedule.seed
-    forgets = stream(seed, "swarm", "tombstones").random() < TOMBSTONES_SHARE
-    if forgets and "tombstones" in workloads:
+    if (_is_chosen(seed, "tombstones", TOMBSTONES_SHARE)) and "tombstones" in workloads:
         return with_tombstones(schedule)
-    upgrades = stream(seed, "swarm", "upgraded").random() < UPGRADED_SHARE
-    if upgrades and "upgrade" in workloads:
+    if (_is_chosen(seed, "upgraded", UPGRADED_SHARE)) and "upgrade" in workloads:
         return _with_upgrade(schedule)
-    is_scheduled = stream(seed, "swarm", "schedules").random() < SCHEDULES_SHARE
-    if is_scheduled and "schedules" in workloads:
+    if (_is_chosen(seed, "schedules", SCHEDULES_SHARE)) and "schedules" in workloads:
         return with_schedules(schedule)
     for name, share in (("sharing", SHARING_SHARE), ("statements", STATEMENTS_SHARE)):
-        if stream(seed, "swarm", name).random() < share and name in workloads:
+        if _is_chosen(seed, name, share) and name in workloads:
             return _with_first(schedule, (name,))
-    if stream(seed, "swarm", "overlap").random() < OVERLAP_SHARE and "overlap" in workloads:
+    if _is_chosen(seed, "overlap", OVERLAP_SHARE) and "overlap" in workloads:
         return with_overlaps(_with_first(schedule, ("overlap",)))
     return schedule
 
@@ -556,10 +548,9 @@ def with_tombstones(schedule: Schedule) -> Schedule:
     The other nodes remove deleted registers while the absent node is outside the layout.
     """
     draws = stream(schedule.seed, "swarm", "absence")
-    duration_s = schedule.duration_s
     kind, key = draws.choice((("kill", "back_s"), ("pause", "for_s"), ("partition", "for_s")))
-    at = draws.uniform(0.1, 0.2) * duration_s
-    absent_s = draws.uniform(*ABSENT_SHARES) * duration_s
+    at = draws.uniform(0.1, 0.2) * schedule.duration_s
+    absent_s = draws.uniform(*ABSENT_SHARES) * schedule.duration_s
     absence = Fault(round(at, 3), kind, "any", {key: round(absent_s, 3)})
     faults = sorted([*schedule.faults[::CALM_FAULTS_EVERY], absence], key=lambda fault: fault.at)
     fixed = ("coordination.wire", *SHORT_LEASES)
@@ -616,7 +607,7 @@ def with_overlaps(schedule: Schedule) -> Schedule:
     def fault(at: float, draws: Stream) -> Fault:
         return Fault(at, "disk_low", "worker", {"for_s": _draw_seconds(draws, 2.0, 10.0)})
 
-    if stream(schedule.seed, "swarm", "overlap on GPUs").random() < 0.5:
+    if _is_chosen(schedule.seed, "overlap on GPUs", 0.5):
         schedule = replace(with_resources(schedule), workloads=schedule.workloads[:1])
     return _with_recurring(schedule, "low disks", FILLED_EVERY_S, fault)
 
@@ -675,6 +666,11 @@ def with_resources(schedule: Schedule) -> Schedule:
         knobs={name: value for name, value in schedule.knobs.items() if name not in fixed},
         workloads=(WorkloadSpec("resources"),),
     )
+
+
+def _is_chosen(seed: int, feature: str, share: float) -> bool:
+    """Return True for about `share` of all seeds, independently for each feature."""
+    return stream(seed, "swarm", feature).random() < share
 
 
 def _draw_network(draws: Stream) -> dict[str, float]:

@@ -8,7 +8,7 @@ observe the method calls of real nodes through `taps.py`, and read the simulated
 checker reports a violation with `arena.fail`, and never raises an exception into a node's code.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 from peerdisco_sim.checkers.blobs import BlobChecker
 from peerdisco_sim.checkers.claims import ClaimChecker
@@ -29,7 +29,7 @@ from peerdisco_sim.checkers.tags import TagChecker
 from peerdisco_sim.checkers.traffic import TrafficChecker
 from peerdisco_sim.run.arena import Checker
 
-CHECKERS: Mapping[str, Callable[[], Checker]] = {
+CHECKERS: Mapping[str, type[Checker]] = {
     "membership": MembershipChecker,
     "raft": RaftChecker,
     "registers": RegisterChecker,

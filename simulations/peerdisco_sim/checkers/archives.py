@@ -6,8 +6,8 @@ a purge. See rule J16 in `simulations/RULES.md`.
 
 from collections.abc import Sequence
 
+from peerdisco.node.assembly import Node
 from peerdisco.node.coordination.catalog.archive import AMBIGUOUS
-from peerdisco.node.node import Node
 from peerdisco_common.codec import decode
 from peerdisco_common.urls import JOB_TAG
 from peerdisco_dht.registers.messages import (
@@ -16,7 +16,7 @@ from peerdisco_dht.registers.messages import (
     AcceptorResponse,
     RegisterValue,
 )
-from peerdisco_dht.tags.head import Entry, Item, TagHead, Urls
+from peerdisco_dht.tags.messages import Entry, Item, TagHead, Urls
 from peerdisco_dht.tags.tags import PREFIX
 from peerdisco_sim.checkers import taps
 from peerdisco_sim.run.arena import Arena

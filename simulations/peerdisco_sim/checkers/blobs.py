@@ -7,10 +7,9 @@ data. After a node starts, each of its copies must be complete.
 """
 
 import math
-from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 
-from peerdisco.node.node import Node
+from peerdisco.node.assembly import Node
 from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_dht import StorageConfig
 from peerdisco_dht.blobs.acknowledgement import Targets
@@ -24,7 +23,7 @@ from peerdisco_sim.checkers import taps
 from peerdisco_sim.checkers.archives import Archives
 from peerdisco_sim.checkers.lost_disks import LostDisks
 from peerdisco_sim.rules.blobs import BlobRules
-from peerdisco_sim.run.arena import Arena
+from peerdisco_sim.run.arena import Checker
 from peerdisco_sim.run.stored import (
     blob_rows,
     blobs_in_files,
@@ -41,7 +40,7 @@ DESTRUCTIVE = ("power_cut", "crash_at_step", "bit_rot", "file_loss", "disk_loss"
 """The kinds of faults that can destroy data, after which the copies of all blobs are counted."""
 
 
-class BlobChecker:
+class BlobChecker(Checker):
     """Checks that stored blobs are durable and complete, and are not deleted too early.
 
     It also checks that every blob was uploaded by a client.
@@ -49,28 +48,24 @@ class BlobChecker:
     These are the rules B1, B3, B4, B6 and B9. Clients check the bytes that they read (B2).
     """
 
-    name = "blobs"
-
-    def begin(self, arena: Arena) -> None:
-        self._arena = arena
-        lease_s = float(arena.schedule.knobs.get("storage.lease_s", StorageConfig().lease_s))
-        self.rules = BlobRules(arena.fail, lambda: arena.world.now, lease_s)
-        self.marks: Counter[str] = Counter()
+    def begin(self) -> None:
+        lease_s = float(self._arena.schedule.knobs.get("storage.lease_s", StorageConfig().lease_s))
+        self.rules = BlobRules(self._arena.fail, lambda: self._arena.world.now, lease_s)
         self._corrupt: dict[tuple[str, str], float] = {}
         """When each corrupt copy was deleted, by machine and blob. Infinity if it still exists."""
-        self._lost_disks = LostDisks(arena)
-        self._archives = Archives(arena)
+        self._lost_disks = LostDisks(self._arena)
+        self._archives = Archives(self._arena)
         self._seen: dict[tuple[str, str], None] = {}
         self._due = False
-        arena.observe(self._observe)
-        arena.recorder.subscribe(self._on_event)
+        self._arena.observe(self._observe)
+        self._arena.recorder.subscribe(self._on_event)
 
     def waiting_for(self) -> str:
         """Describe a blob that repair has not yet copied to all of its replicas.
 
         Returns "" if there is none. See rule B1.
         """
-        nodes = {name: node for name in self._arena.core if (node := self._arena.node(name))}
+        nodes = self._arena.nodes(self._arena.core)
         if not nodes:
             return ""
         layouts = max(nodes.values(), key=lambda node: node.storage.layout.epoch).storage._layouts
@@ -140,16 +135,14 @@ class BlobChecker:
         putter = storage.blobs._putter
         blob_store = storage._blob_store
         zone = storage._layouts.zone
-        machine = self._arena.cluster.node(name)
-        disk = machine.devices["disk"]
+        disk = self._arena.cluster.node(name).devices["disk"]
         assert isinstance(disk, SimDisk)
 
         asked: dict[tuple[str, str], None] = {}
 
         def spread(
-            blob: str, size: int, pins: Pins, targets: Targets, small: object = None
+            blob: str, _size: int, pins: Pins, targets: Targets, _small: object = None
         ) -> taps.Observer:
-            del size, small
             self.rules.begun(blob)
             replicas = targets.replica_set
             self.marks["blob.stand_in"] += any(target not in replicas for target in targets.now)
@@ -316,9 +309,12 @@ class BlobChecker:
         machine = self._arena.cluster.node(name)
         for blob, row in blob_rows(machine):
             if row.where is not Where.NOWHERE:
-                corrupt = self._had_corrupt(name, blob, self._arena.world.now)
-                intact = has_intact(machine, blob)
-                self.rules.on_disk(name, blob, intact=intact, corrupt=corrupt)
+                self.rules.on_disk(
+                    name,
+                    blob,
+                    intact=has_intact(machine, blob),
+                    corrupt=self._had_corrupt(name, blob, self._arena.world.now),
+                )
 
     def _holders(self, blob: str) -> Sequence[str]:
         cluster = self._arena.cluster

@@ -9,26 +9,23 @@ group then lacks a voter.
 
 from collections.abc import Iterable
 
-from peerdisco.node.node import Node
+from peerdisco.node.assembly import Node
 from peerdisco_dht import Layout
 from peerdisco_dht.blobs.messages import Role
 from peerdisco_sim.checkers import taps
-from peerdisco_sim.run.arena import Arena
+from peerdisco_sim.run.arena import Checker
 from peerdisco_sim.run.stored import blob_rows
 
 
-class EphemeralChecker:
+class EphemeralChecker(Checker):
     """Checks that ephemeral nodes are never Raft voters, and store no replicas.
 
     See rules E1 and E2.
     """
 
-    name = "ephemeral"
-
-    def begin(self, arena: Arena) -> None:
-        self._arena = arena
-        if any(place.ephemeral for place in arena.schedule.places):
-            arena.observe(self._observe)
+    def begin(self) -> None:
+        if any(place.ephemeral for place in self._arena.schedule.places):
+            self._arena.observe(self._observe)
 
     def at_rest(self) -> None:
         """Check that ephemeral nodes hold only cached copies of blobs, and no replicas."""

@@ -9,8 +9,8 @@ meantime.
 
 import functools
 
-from peerdisco.node.node import Node
-from peerdisco_sim.run.arena import Arena
+from peerdisco.node.assembly import Node
+from peerdisco_sim.run.arena import Checker
 from peerdisco_sim.run.client import ClientError, Refused
 from peerdisco_sim.run.stored import blob_rows, has_intact
 from peerdisco_sim.world.machine import disk_of
@@ -24,20 +24,14 @@ NOTICED_S = 1.5
 CLIENT = "client-reader"
 
 
-class FullnessChecker:
+class FullnessChecker(Checker):
     """Checks that a node with a full disk still serves its blobs.
 
     See rule B9.
     """
 
-    name = "fullness"
-
-    def begin(self, arena: Arena) -> None:
-        self._arena = arena
-        arena.recorder.subscribe(self._on_event)
-
-    def at_rest(self) -> None:
-        """Do nothing, because the disks have free space again by the end of a run."""
+    def begin(self) -> None:
+        self._arena.recorder.subscribe(self._on_event)
 
     def _on_event(self, event: TimedEvent) -> None:
         if event.kind == "fault" and event.data.get("kind") in KINDS:

@@ -7,14 +7,13 @@ applies only while the faults are confined to one machine, or while there are no
 """
 
 import math
-from collections import Counter
 from dataclasses import dataclass, replace
 
-from peerdisco.node.node import Node
+from peerdisco.node.assembly import Node
 from peerdisco.node.recovery.probes import STOPPED
 from peerdisco.node.status.faults import find_faults
 from peerdisco_sim.checkers.membership import HARMLESS
-from peerdisco_sim.run.arena import Arena, Phase
+from peerdisco_sim.run.arena import Checker, Phase
 from peerdisco_sim.run.faults import NODE_FAULTS
 from peerdisco_sim.world.recorder import TimedEvent
 
@@ -33,23 +32,16 @@ class _Outage:
     end: float
 
 
-class HealthChecker:
+class HealthChecker(Checker):
     """Compares the faulty nodes that each node reports with the injected faults. See rule V5."""
 
-    name = "health"
-
-    def begin(self, arena: Arena) -> None:
-        self._arena = arena
+    def begin(self) -> None:
         self._outage = _Outage("", -math.inf, -math.inf)
         self._disturbed_until = -math.inf
         """When the last other fault ends, or has ended."""
         self._faults_end = math.inf
-        self.marks: Counter[str] = Counter()
-        arena.recorder.subscribe(self._on_event)
-        arena.world.after(LOOK_S, self._look)
-
-    def at_rest(self) -> None:
-        """Do nothing, because the rule is checked every second."""
+        self._arena.recorder.subscribe(self._on_event)
+        self._arena.world.after(LOOK_S, self._look)
 
     def _on_event(self, event: TimedEvent) -> None:
         if self._arena.phase is Phase.BOOT:
@@ -82,9 +74,7 @@ class HealthChecker:
         suspect = outage.machine if now < outage.end + NOTICE_S else ""
         if any(arena.node(name) is None for name in arena.permanent if name != suspect):
             return
-        for name in arena.up:
-            node = arena.node(name)
-            assert node is not None
+        for name, node in arena.nodes(arena.up).items():
             faults = {
                 arena.name_of(node_id): cause
                 for node_id, cause in find_faults(node.membership.members()).items()

@@ -10,9 +10,9 @@ N8  nothing that is sent names a folder of the installation, on which the run wo
 import asyncio
 import re
 
-from peerdisco.node.node import Node
+from peerdisco.node.assembly import Node
 from peerdisco_sim.checkers import taps
-from peerdisco_sim.run.arena import Arena
+from peerdisco_sim.run.arena import Checker
 from peerdisco_sim.run.daemon import HTTP_PORT, PEER_PORT
 from peerdisco_sim.world.disk import DEVICE_ERRNOS, SimDisk
 from peerdisco_sim.world.installation import path_in
@@ -30,7 +30,7 @@ INTERVAL_S = 1.0
 TRAFFIC_WAITING_MAX = 20_000
 
 
-class HygieneChecker:
+class HygieneChecker(Checker):
     """Checks that nodes log no errors, leak nothing at shutdown, and keep queues bounded.
 
     It also checks that no message contains a path of this peerdisco installation.
@@ -38,15 +38,14 @@ class HygieneChecker:
     These are the rules N1, N2, N5 and N8.
     """
 
-    name = "hygiene"
-
-    def begin(self, arena: Arena) -> None:
-        self._arena = arena
-        arena.recorder.subscribe(self._on_event)
-        arena.world.after(INTERVAL_S, self._check_queues)
+    def begin(self) -> None:
+        self._arena.recorder.subscribe(self._on_event)
+        self._arena.world.after(INTERVAL_S, self._check_queues)
         # The world buffers all bytes for its digest, so one search covers many messages.
-        taps.before(arena.world, "_digest_all", lambda: self._check_sent(arena.world._wire))
-        arena.observe(self._observe)
+        taps.before(
+            self._arena.world, "_digest_all", lambda: self._check_sent(self._arena.world._wire)
+        )
+        self._arena.observe(self._observe)
 
     def at_rest(self) -> None:
         """Check that the run's last messages contain no paths of this installation.
@@ -129,10 +128,7 @@ class HygieneChecker:
         world = self._arena.world
         if len(world._heap) > HEAP_MAX:
             arena.fail("N5 heap", f"{len(world._heap)} events wait")
-        for name in arena.cluster.names:
-            node = arena.node(name)
-            if node is None:
-                continue
+        for name, node in arena.nodes(arena.cluster.names).items():
             queues = {
                 "frames": (len(node.groups._inbox), node.groups._config.inbox_frames_max),
                 "rumours": (len(node.membership._core._queue), TRAFFIC_WAITING_MAX),

@@ -10,6 +10,7 @@ from dataclasses import replace
 from functools import partial
 
 from peerdisco.messages import JobSpec
+from peerdisco.node.assembly import Node
 from peerdisco.node.coordination import JobPhase, NoSuchJob
 from peerdisco.node.coordination.catalog.job_records import PREFIX
 from peerdisco.node.coordination.catalog.listing import JobList
@@ -42,7 +43,6 @@ from peerdisco.node.coordination.state.log_events import (
 from peerdisco.node.coordination.state.parts.items import can_item_cause
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.status_messages import JobHandle, JobStatus
-from peerdisco.node.node import Node
 from peerdisco.node.runner.paths import SEGMENTS, SPOOL, job_of
 from peerdisco.spec.messages.task_messages import (
     Assignment,
@@ -63,7 +63,7 @@ from peerdisco_sim.rules.job_model import DEAD, READY, Finish, JobModel
 from peerdisco_sim.rules.jobs import JobRules, TaskKey
 from peerdisco_sim.rules.kept_segments import KeptSegments
 from peerdisco_sim.rules.linearizability import Linearizability, Operation, decide
-from peerdisco_sim.run.arena import Arena
+from peerdisco_sim.run.arena import Checker
 from peerdisco_sim.world.disk import SimDisk
 from peerdisco_sim.world.processes import SimProcesses
 
@@ -76,18 +76,14 @@ GARBAGE_S_MAX = 30.0
 """Leftover segments are checked only if the sweep that deletes them runs at least this often."""
 
 
-class JobChecker:
+class JobChecker(Checker):
     """Checks the life cycle of every job: assignments, attempts, reported states and cleanup.
 
     These are the rules F1, J2 to J9 and R7. The workloads check the results (J1).
     """
 
-    name = "jobs"
-
-    def begin(self, arena: Arena) -> None:
-        self._arena = arena
+    def begin(self) -> None:
         self.rules = JobRules(self._fail)
-        self.marks: Counter[str] = Counter()
         self.histories = self.undecided = 0
         self._coordinators: dict[str, str] = {}
         self._second_terms: dict[str, None] = {}
@@ -103,9 +99,9 @@ class JobChecker:
         self._stored_at: dict[str, float] = {}
         """When each job's results were last stored; the job may appear active until then."""
         self._kept = KeptSegments()
-        arena.observe(self._observe)
-        arena.observe(self._observe_storing)
-        arena.observe(self._observe_ends)
+        self._arena.observe(self._observe)
+        self._arena.observe(self._observe_storing)
+        self._arena.observe(self._observe_ends)
 
     # -- listening ---------------------------------------------------------------------------
 
@@ -113,8 +109,7 @@ class JobChecker:
         me = node.identity.node_id
         directory = node.coordination.jobs
 
-        def admitted(group: str, recovered: object, machine: object) -> None:
-            del recovered
+        def admitted(group: str, _recovered: object, machine: object) -> None:
             if isinstance(machine, JobReplica):
                 job = group.removeprefix(PREFIX)
                 taps.around(machine, "apply", partial(self._observe_apply, job, machine))
@@ -307,10 +302,13 @@ class JobChecker:
 
     def _submitted(self, job: str, spec: JobSpec) -> None:
         backups = spec.blocks is None if spec.options.backups is None else spec.options.backups
-        exact = spec.owner == OWNER
         paid = [number for number, stage in enumerate(spec.stages) if stage.calls]
         self.rules.submitted(
-            job, exact=exact, temporary=spec.temporary, backups=backups, paid_stages=paid
+            job,
+            exact=spec.owner == OWNER,
+            temporary=spec.temporary,
+            backups=backups,
+            paid_stages=paid,
         )
         self._note(job, "submitted")
         if spec.blocks is not None and job in self._second_terms:
@@ -337,8 +335,9 @@ class JobChecker:
         )
         busy = 0 if assignment.resources.is_run or assignment.is_extra else working + 1
         self.marks["job.extra"] += assignment.is_extra
-        slots = node.runner.slots
-        self.rules.runs(job, attempt, key, me, self._arena.world.now, busy=busy, slots=slots)
+        self.rules.runs(
+            job, attempt, key, me, self._arena.world.now, busy=busy, slots=node.runner.slots
+        )
         self.rules.runs_on(job, attempt, node._wire)
         self.marks["job.ran_ahead"] += attempt in self.rules.job(job).ahead
 
@@ -377,9 +376,6 @@ class JobChecker:
         if request.memory_bytes_max > allowed:
             detail = f"{request.assignment.job}: {request.memory_bytes_max} of {allowed} bytes"
             self._fail("J7 too much memory", detail, node.identity.node_id)
-
-    def _fail(self, rule: str, detail: str, node: str) -> None:
-        self._arena.fail(rule, detail, self._arena.name_of(node) if node else "")
 
     # -- at rest -----------------------------------------------------------------------------
 
@@ -444,8 +440,7 @@ class JobChecker:
         if node is None:
             return
         spawn = self._arena.cluster.node(machine).spawn
-        status = node.coordination.jobs.status
-        for name, task in [(name, spawn(status(name))) for name in names]:
+        for name, task in [(name, spawn(node.coordination.jobs.status(name))) for name in names]:
             try:
                 self._arena.world.run_until_done(task, STATUS_TIMEOUT_S)
             except (NoSuchJob, JobUnreachable) as error:

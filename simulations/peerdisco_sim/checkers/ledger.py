@@ -4,33 +4,25 @@ Whenever an attempt starts, the checker counts the holders' slots again, and com
 with the ledger's totals. At the end, every holder must be an attempt that the node still runs.
 """
 
-from collections import Counter
 from collections.abc import Iterator
 
+from peerdisco.node.assembly import Node
 from peerdisco.node.coordination.agent.agent import Agent
 from peerdisco.node.coordination.agent.tracked_job import TrackedJob
-from peerdisco.node.node import Node
 from peerdisco.spec.messages.task_messages import EVICTED, Assignment, Outcome
 from peerdisco_sim.checkers import taps
-from peerdisco_sim.run.arena import Arena
+from peerdisco_sim.run.arena import Checker
 
 
-class LedgerChecker:
+class LedgerChecker(Checker):
     """Compares each node's counts of slots with its holders, and its holders with its attempts."""
 
-    name = "ledger"
-
-    def __init__(self) -> None:
-        self.marks: Counter[str] = Counter()
-
-    def begin(self, arena: Arena) -> None:
-        self._arena = arena
-        arena.observe(self._observe)
+    def begin(self) -> None:
+        self._arena.observe(self._observe)
 
     def at_rest(self) -> None:
-        for name in self._arena.cluster.names:
-            if (node := self._arena.node(name)) is not None:
-                self._check(name, node)
+        for name, node in self._arena.nodes(self._arena.up).items():
+            self._check(name, node)
 
     def _observe(self, name: str, node: Node) -> None:
         def on_start(task: Assignment, *_: object) -> None:

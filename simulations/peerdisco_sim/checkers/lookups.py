@@ -7,14 +7,14 @@ The check runs at the end of a run. The rule is in `rules/lookups.py`.
 
 from collections.abc import Sequence
 
-from peerdisco.node.node import Node
+from peerdisco.node.assembly import Node
 from peerdisco_dht.kademlia.crawl import Crawl
 from peerdisco_dht.kademlia.messages import Contact
 from peerdisco_dht.kademlia.service import CHANNEL
 from peerdisco_dht.keys import KEY_BYTES, key_of_node
 from peerdisco_sim.checkers import taps
 from peerdisco_sim.rules.lookups import Trail, describe_lookup_error
-from peerdisco_sim.run.arena import Arena
+from peerdisco_sim.run.arena import Checker
 
 KEYS_PER_NODE = 2
 TRIES, LEARNING_S = 4, 10.0
@@ -27,24 +27,20 @@ rarely refreshed.
 LOOKUP_S_MAX = 30.0
 
 
-class LookupChecker:
+class LookupChecker(Checker):
     """Checks that Kademlia lookups find the nearest node with few hops and datagrams.
 
     See rule B7.
     """
 
-    name = "lookups"
-
-    def begin(self, arena: Arena) -> None:
-        self._arena = arena
+    def begin(self) -> None:
         self._sent: dict[str, int] = {}
         self._key = b""
         self._trail = Trail()
-        arena.observe(self._observe)
+        self._arena.observe(self._observe)
 
     def _observe(self, name: str, node: Node) -> None:
-        def sent(address: object, channel: int, payload: bytes) -> None:
-            del address, payload
+        def sent(_address: object, channel: int, _payload: bytes) -> None:
             if channel == CHANNEL:
                 self._sent[name] = self._sent.get(name, 0) + 1
 

@@ -6,10 +6,9 @@ time limit (M2). In the end, all repaired nodes know which nodes are running (M1
 """
 
 import math
-from collections import Counter
 from collections.abc import Sequence
 
-from peerdisco.node.node import Node
+from peerdisco.node.assembly import Node
 from peerdisco_gossip import MemberState
 from peerdisco_gossip.broadcast import Rumour, RumourQueue
 from peerdisco_gossip.config import GossipConfig
@@ -19,7 +18,7 @@ from peerdisco_gossip.messages import Claim, Dead
 from peerdisco_sim.checkers import taps
 from peerdisco_sim.network.network import Conditions
 from peerdisco_sim.rules.membership import Belief, MembershipRules, RetransmitRules
-from peerdisco_sim.run.arena import Arena, Phase
+from peerdisco_sim.run.arena import Arena, Checker, Phase
 from peerdisco_sim.world.recorder import TimedEvent
 
 PRESENT = (MemberState.ALIVE, MemberState.SUSPECT)
@@ -55,23 +54,19 @@ LOSS_MAX = 0.05
 LATENCY_S_MAX = 0.03
 
 
-class MembershipChecker:
+class MembershipChecker(Checker):
     """Checks that the nodes' views of the membership are accurate and converge.
 
     It also checks that no view returns to an older state. See rules M1 to M7.
     """
 
-    name = "membership"
-
-    def begin(self, arena: Arena) -> None:
-        self._arena = arena
-        self._disturbances = Disturbances(arena)
+    def begin(self) -> None:
+        self._disturbances = Disturbances(self._arena)
         self.rules = MembershipRules(self._fail)
         self._configs: dict[str, GossipConfig] = {}
-        self.marks: Counter[str] = Counter()
         self._recovery_checks = 0
-        arena.observe(self._observe)
-        arena.recorder.subscribe(self._on_event)
+        self._arena.observe(self._observe)
+        self._arena.recorder.subscribe(self._on_event)
 
     def waiting_for(self) -> str:
         """Describe a repaired node whose view of the members is wrong.
@@ -112,8 +107,7 @@ class MembershipChecker:
         def put(rumour: Rumour) -> None:
             retransmits.put(rumour.encoded)
 
-        def took(taken: tuple[list[bytes], int], free_bytes: int, sends_max: int) -> None:
-            del free_bytes
+        def took(taken: tuple[list[bytes], int], _free_bytes: int, sends_max: int) -> None:
             retransmits.took(taken[0], sends_max)
 
         taps.before(rumours, "put", put)
@@ -229,9 +223,6 @@ class MembershipChecker:
             if state in PRESENT and not cluster.node(other).is_running:
                 wrong.append(f"{other} is down, but {_state_name(state)} here")
         return wrong
-
-    def _fail(self, rule: str, detail: str, node: str) -> None:
-        self._arena.fail(rule, detail, self._arena.name_of(node))
 
 
 def detection_bound_s(config: GossipConfig, nodes: int) -> float:

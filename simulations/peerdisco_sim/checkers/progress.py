@@ -11,7 +11,7 @@ import asyncio
 import msgspec
 
 from peerdisco_common.rest.messages import Append, BlobView, TagView
-from peerdisco_sim.run.arena import Arena, Phase
+from peerdisco_sim.run.arena import Checker, Phase
 from peerdisco_sim.run.client import ClientError
 from peerdisco_sim.world.recorder import TimedEvent
 
@@ -26,20 +26,17 @@ ATTEMPT_TIMEOUT_S = 5.0
 PAUSE_S = 0.2
 
 
-class ProgressChecker:
+class ProgressChecker(Checker):
     """Checks that the repaired nodes serve uploads, appends and reads within a time limit.
 
     See rule N6.
     """
 
-    name = "progress"
-
-    def begin(self, arena: Arena) -> None:
-        self._arena = arena
+    def begin(self) -> None:
         self._done = 0
         self._last_error = ""
-        if arena.schedule.heal:
-            arena.recorder.subscribe(self._on_event)
+        if self._arena.schedule.heal:
+            self._arena.recorder.subscribe(self._on_event)
 
     def waiting_for(self) -> str:
         """Describe the client's progress, or return "" once it has completed all rounds."""

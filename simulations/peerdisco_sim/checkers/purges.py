@@ -11,11 +11,11 @@ deletes nothing else.
 from collections.abc import Iterator, Sequence
 from itertools import product
 
-from peerdisco.node.node import Node
+from peerdisco.node.assembly import Node
 from peerdisco_common.urls import PINNED_INPUTS_TAG
 from peerdisco_dht.blobs.pins import owners_that_end
 from peerdisco_sim.checkers import taps
-from peerdisco_sim.run.arena import Arena
+from peerdisco_sim.run.arena import Checker
 from peerdisco_sim.run.excuses import hides_data
 from peerdisco_sim.run.stored import blob_rows
 from peerdisco_sim.world.machine import disk_of
@@ -23,20 +23,17 @@ from peerdisco_sim.world.machine import disk_of
 LATE_S = 30.0
 
 
-class PurgeChecker:
+class PurgeChecker(Checker):
     """Checks that purging a job releases every blob that the job held.
 
     See rule J15.
     """
 
-    name = "purges"
-
-    def begin(self, arena: Arena) -> None:
-        self._arena = arena
+    def begin(self) -> None:
         self._freed: dict[str, dict[str, int]] = {}
         """For each machine, the purged owners, each with the disk's error count at the purge."""
         self._seen: dict[str, float] = {}
-        arena.observe(self._observe)
+        self._arena.observe(self._observe)
 
     def _observe(self, name: str, node: Node) -> None:
         self._freed[name] = {}

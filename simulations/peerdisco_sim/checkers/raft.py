@@ -4,18 +4,18 @@ The checker observes the effects that each Raft core emits, and all outgoing mes
 is first applied, the checker reads the voters' stores to verify that a quorum has it on disk.
 """
 
-from collections import Counter
 from dataclasses import dataclass
 
 import msgspec
 
 from peerdisco.messages import Input
+from peerdisco.node.assembly import Node
 from peerdisco.node.coordination.catalog.job_records import PREFIX
 from peerdisco.node.coordination.state.snapshots import JobSnapshot
 from peerdisco.node.coordination.state.tasks import JobTask
-from peerdisco.node.node import Node
 from peerdisco.node.status.facts import LAYOUT_GROUP as LAYOUT
 from peerdisco_common.codec import decode
+from peerdisco_common.grouping import group_by
 from peerdisco_dht.layout.layout import Layout
 from peerdisco_election import Group
 from peerdisco_election.core import Core
@@ -34,10 +34,8 @@ from peerdisco_election.status import Role
 from peerdisco_sim.checkers import taps
 from peerdisco_sim.checkers.lost_disks import LostDisks
 from peerdisco_sim.rules.raft import LogEntry, Members, RaftRules
-from peerdisco_sim.run.arena import Arena
+from peerdisco_sim.run.arena import Checker
 from peerdisco_sim.world.store import StoreFile
-
-CAMPAIGNING = (Role.CANDIDATE, Role.LEADER)
 
 
 @dataclass(slots=True)
@@ -60,20 +58,16 @@ class _Member:
         return self.group.core
 
 
-class RaftChecker:
+class RaftChecker(Checker):
     """Checks the safety and the progress of all Raft groups.
 
     See rules R1 to R6, R9 and R10.
     """
 
-    name = "raft"
-
-    def begin(self, arena: Arena) -> None:
-        self._arena = arena
-        self.rules = RaftRules(arena.fail)
-        self.marks: Counter[str] = Counter()
-        self._lost_disks = LostDisks(arena)
-        arena.observe(self._observe)
+    def begin(self) -> None:
+        self.rules = RaftRules(self._arena.fail)
+        self._lost_disks = LostDisks(self._arena)
+        self._arena.observe(self._observe)
 
     def waiting_for(self) -> str:
         """Describe a Raft group that makes no progress although a majority is running.
@@ -102,16 +96,9 @@ class RaftChecker:
             self._arena.fail("R10 no progress", wrong)
 
     def _groups_of_core(self) -> dict[str, list[Group]]:
-        members_by_group: dict[str, list[Group]] = {}
-        for name in self._arena.core:
-            node = self._arena.node(name)
-            if node is None:
-                continue
-            for group in node.groups.names():
-                member = node.groups.get(group)
-                if member is not None:
-                    members_by_group.setdefault(group, []).append(member)
-        return members_by_group
+        nodes = self._arena.nodes(self._arena.core).values()
+        members = (node.groups.get(name) for node in nodes for name in node.groups.names())
+        return group_by(filter(None, members), lambda member: member.name)
 
     def _member(self, node_id: str, group: str) -> Group | None:
         """Return a node's replica of a Raft group.
@@ -160,9 +147,8 @@ class RaftChecker:
 
     def _on_effects(self, member: _Member, effects: list[Effect]) -> None:
         core = member.core
-        name = member.group.name
-        self.rules.observed(name, core.me, core.term, core.log.committed)
-        if core.role.name in CAMPAIGNING:
+        self.rules.observed(member.group.name, core.me, core.term, core.log.committed)
+        if core.role.name in ((Role.CANDIDATE, Role.LEADER)):
             self._on_campaign(member)
         # A configuration takes force between effects, so any in this list may have formed the
         # quorum.

@@ -3,10 +3,9 @@
 The rules are in `rules/registers.py`.
 """
 
-from collections import Counter
 from collections.abc import Mapping, Sequence
 
-from peerdisco.node.node import Node
+from peerdisco.node.assembly import Node
 from peerdisco_dht.registers.acceptor import BLANK
 from peerdisco_dht.registers.messages import (
     Accept,
@@ -17,26 +16,19 @@ from peerdisco_dht.registers.messages import (
 )
 from peerdisco_sim.checkers import taps
 from peerdisco_sim.rules.registers import AcceptorRules, Ballot
-from peerdisco_sim.run.arena import Arena
+from peerdisco_sim.run.arena import Checker
 
 
-class RegisterChecker:
+class RegisterChecker(Checker):
     """Checks that Paxos acceptors keep their promises.
 
     It also checks that an acceptor never goes back to an older version (epoch) of the storage
     layout. See rules T1 and T2.
     """
 
-    name = "registers"
-
-    def begin(self, arena: Arena) -> None:
-        self._arena = arena
+    def begin(self) -> None:
         self.rules = AcceptorRules(self._fail)
-        self.marks: Counter[str] = Counter()
-        arena.observe(self._observe)
-
-    def at_rest(self) -> None:
-        """Do nothing, because these rules are checked at every response."""
+        self._arena.observe(self._observe)
 
     def _observe(self, _: str, node: Node) -> None:
         # Go by node id: a machine that lost its disk returns as another acceptor.
@@ -83,11 +75,7 @@ class RegisterChecker:
         if isinstance(ask, Prepare):
             self.rules.promise(me, ask.name, _ballot(ask))
         elif isinstance(ask, Accept):
-            upcoming = (ask.upcoming.round, ask.upcoming.node)
-            self.rules.accept(me, ask.name, _ballot(ask), upcoming)
-
-    def _fail(self, rule: str, detail: str, node: str) -> None:
-        self._arena.fail(rule, detail, self._arena.name_of(node))
+            self.rules.accept(me, ask.name, _ballot(ask), (ask.upcoming.round, ask.upcoming.node))
 
 
 def _ballot(ask: Prepare | Accept) -> Ballot:

@@ -13,9 +13,9 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 
 from peerdisco.messages import GPU
-from peerdisco.node.node import Node
+from peerdisco.node.assembly import Node
 from peerdisco.worker.messages import Completed, RunTask, decode_request, decode_response
-from peerdisco_sim.run.arena import Arena
+from peerdisco_sim.run.arena import Checker
 from peerdisco_sim.run.schedule import Place
 from peerdisco_sim.world.processes import SimProcess, SimProcesses
 
@@ -23,20 +23,14 @@ EXTRA_TASKS_MAX = 2
 """By how many tasks of small queries the manual allows a node to exceed its slots."""
 
 
-class ResourceChecker:
+class ResourceChecker(Checker):
     """Checks that tasks fit their node's slots, memory, GPUs and labels.
 
     See rules J10 and J11.
     """
 
-    name = "resources"
-
-    def begin(self, arena: Arena) -> None:
-        self._arena = arena
-        arena.observe(self._observe)
-
-    def at_rest(self) -> None:
-        """Do nothing, because resources are checked whenever a task starts."""
+    def begin(self) -> None:
+        self._arena.observe(self._observe)
 
     def _observe(self, name: str, node: Node) -> None:
         processes = self._arena.cluster.node(name).devices["processes"]

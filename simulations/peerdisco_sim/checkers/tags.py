@@ -13,10 +13,10 @@ from peerdisco_sim.rules.histories import AppendHistory, TagHistory
 from peerdisco_sim.rules.linearizability import Linearizability, decide
 from peerdisco_sim.rules.list_append import judge
 from peerdisco_sim.rules.tag_model import TagModel
-from peerdisco_sim.run.arena import Arena
+from peerdisco_sim.run.arena import Checker
 
 
-class TagChecker:
+class TagChecker(Checker):
     """Checks that tag operations are linearizable, and are applied exactly once.
 
     See rules B5, R7 and R8.
@@ -24,10 +24,7 @@ class TagChecker:
     `undecided` counts the histories for which the search ran out of budget.
     """
 
-    name = "tags"
-
-    def begin(self, arena: Arena) -> None:
-        self._arena = arena
+    def begin(self) -> None:
         self.histories = self.undecided = 0
 
     def at_rest(self) -> None:
@@ -51,5 +48,4 @@ class TagChecker:
         if decision.verdict is Linearizability.UNDECIDED:
             self.undecided += 1
         elif decision.verdict is Linearizability.VIOLATION:
-            detail = f"{name}: nothing explains {decision.stuck}"
-            self._arena.fail("R7 not linearizable", detail)
+            self._arena.fail("R7 not linearizable", f"{name}: nothing explains {decision.stuck}")

@@ -3,11 +3,11 @@
 See rules M6 and B8 in `simulations/RULES.md`.
 """
 
-from peerdisco.node.node import Node
+from peerdisco.node.assembly import Node
 from peerdisco_dht.blobs.messages import Copy, Keep, Offer, Stored
 from peerdisco_sim.checkers import taps
 from peerdisco_sim.rules.traffic import CopyLimit, RateLimit
-from peerdisco_sim.run.arena import Arena
+from peerdisco_sim.run.arena import Checker
 from peerdisco_sim.world.recorder import TimedEvent
 
 DATAGRAMS_PER_S = 400.0
@@ -16,32 +16,25 @@ CALLS_PER_S = 2000.0
 """The maximum calls per second from one node. A busy node with ten clients makes about 300."""
 
 
-class TrafficChecker:
+class TrafficChecker(Checker):
     """Checks that gossip traffic, calls and blob copies stay within their limits.
 
     See rules M6 and B8.
     """
 
-    name = "traffic"
-
-    def begin(self, arena: Arena) -> None:
-        self._arena = arena
-        self.datagrams = RateLimit(arena.fail, "M6 too many datagrams", DATAGRAMS_PER_S)
-        self.bytes = RateLimit(arena.fail, "M6 too many bytes", DATAGRAM_BYTES_PER_S)
-        self.calls = RateLimit(arena.fail, "B8 too many calls", CALLS_PER_S)
-        self.copying = CopyLimit(arena.fail)
-        arena.observe(self._observe)
-        arena.recorder.subscribe(self._on_event)
-
-    def at_rest(self) -> None:
-        """Do nothing, because the limits are checked at every message."""
+    def begin(self) -> None:
+        self.datagrams = RateLimit(self._arena.fail, "M6 too many datagrams", DATAGRAMS_PER_S)
+        self.bytes = RateLimit(self._arena.fail, "M6 too many bytes", DATAGRAM_BYTES_PER_S)
+        self.calls = RateLimit(self._arena.fail, "B8 too many calls", CALLS_PER_S)
+        self.copying = CopyLimit(self._arena.fail)
+        self._arena.observe(self._observe)
+        self._arena.recorder.subscribe(self._on_event)
 
     def _observe(self, name: str, node: Node) -> None:
         world = self._arena.world
         storage = node.storage
 
-        def datagram(address: object, channel: int, payload: bytes) -> None:
-            del address, channel
+        def datagram(_address: object, _channel: int, payload: bytes) -> None:
             self.datagrams.add(name, world.now)
             self.bytes.add(name, world.now, len(payload))
 
@@ -52,12 +45,10 @@ class TrafficChecker:
         for method in ("call", "fetch", "push"):
             taps.before(node.peers, method, call)
 
-        putter = storage.blobs._putter
         sender = storage.blobs._putter._sender
-        blob_store = storage._blob_store
-        taps.before(putter, "_spread", lambda blob, *_: self.copying.put(name, blob))
+        taps.before(storage.blobs._putter, "_spread", lambda blob, *_: self.copying.put(name, blob))
         for method in ("_remove", "_forget", "suspect"):
-            taps.before(blob_store, method, lambda blob, *_: self.copying.lost(name, blob))
+            taps.before(storage._blob_store, method, lambda blob, *_: self.copying.lost(name, blob))
         taps.around_async(
             sender, "send_small", lambda peer, keep: self._observe_copy(name, peer, keep)
         )

@@ -15,11 +15,12 @@ import msgspec
 from peerdisco.config import NodeConfig
 from peerdisco.jobpack import PYTHON, build, classic_stages
 from peerdisco.messages import JobSpec
+from peerdisco.node.assembly import Node
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.status_messages import JobStatus
 from peerdisco.node.joining.identity import save_secret
-from peerdisco.node.node import Node, run_node
+from peerdisco.node.node import run_node
 from peerdisco.spec.messages.task_messages import Finished
 from peerdisco.worker.messages import Completed, encode
 from peerdisco_common.urls import raw_url

@@ -6,8 +6,8 @@ entry.
 
 import msgspec
 
+from peerdisco.node.assembly import Node
 from peerdisco.node.coordination.state.status_messages import JobStatus
-from peerdisco.node.node import Node
 from peerdisco_common.urls import blob_url, tag_url
 from peerdisco_sim.measure.big_job import JOB, JOB_S_MAX, Plan, pack_of, start_cluster
 from peerdisco_sim.measure.meter import Callback, Meter
@@ -39,8 +39,7 @@ def measure(inputs: int, meter: Meter) -> StartTimes:
         cluster, ready = start_cluster(
             world, Plan(nodes=3, slots=2, tasks=inputs, task_s=JOB_S_MAX)
         )
-        filling = cluster.node("n1").spawn(_fill(ready.nodes["n1"], inputs))
-        world.run_until_done(filling, JOB_S_MAX)
+        world.run_until_done(cluster.node("n1").spawn(_fill(ready.nodes["n1"], inputs)), JOB_S_MAX)
         meter.start(world)
         began = world.now
         submission = ready.nodes["n1"].coordination.jobs.submit(pack_of([tag_url(TAG)]))

@@ -6,8 +6,8 @@ simulated machine has a core for its event loop, and tasks take no time.
 
 import msgspec
 
+from peerdisco.node.assembly import Node
 from peerdisco.node.coordination.state.log_events import JobPhase
-from peerdisco.node.node import Node
 from peerdisco.worker.service import Service
 from peerdisco_sim.measure.big_job import JOB_S_MAX, Plan, follow, start_cluster
 from peerdisco_sim.measure.meter import Meter

@@ -13,7 +13,6 @@ from unittest.mock import patch
 
 from peerdisco.jobpack import PYTHON, build
 from peerdisco.messages import JobSpec
-from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.peers.calls import Calls, OwnCalls
 from peerdisco.node.peers.links import Links
 from peerdisco.node.peers.service import Peers
@@ -21,8 +20,8 @@ from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco.worker.service import Service
 from peerdisco_common.urls import RAW
 from peerdisco_election import Group
-from peerdisco_sim.measure.big_job import JOB_S_MAX, Plan, follow, start_cluster
-from peerdisco_sim.measure.small_job import NODES, small_pack
+from peerdisco_sim.measure.big_job import Plan, start_cluster
+from peerdisco_sim.measure.small_job import NODES, run_job, small_pack
 from peerdisco_sim.world.disk import SimDisk
 from peerdisco_sim.world.filesystem import FileSystem
 from peerdisco_sim.world.processes import SimProcesses, WorkerCosts
@@ -62,9 +61,7 @@ def _count(packs: dict[str, bytes]) -> Counter[str]:
         node = ready.nodes[NODES[0]]
         with _counting() as counts:
             for name, pack in packs.items():
-                world.run_until_done(machine.spawn(node.coordination.jobs.submit(pack)), JOB_S_MAX)
-                status = world.run_until_done(machine.spawn(follow(node, name)), JOB_S_MAX)
-                assert status.status is JobPhase.READY, status.error
+                run_job(world, machine, node, name, pack)
                 world.run_for(QUIET_S)
     return counts
 

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import AsyncIterator, Generator, Sequence
 
 from peerdisco.messages import Input
-from peerdisco.node.node import Node
+from peerdisco.node.assembly import Node
 from peerdisco.node.runner.shuffle.messages import Summed, SumRequest
 from peerdisco.node.runner.staging import UNKNOWN_BUNDLE, Staging, Unreadable
 from peerdisco.spec.messages.bundle_messages import Bundle, Member, Sums
@@ -46,8 +46,7 @@ class ModelWorker:
         finished = Finished(())
         if task.stage == 0:
             path = f"{request.output_directory}/0"
-            records = MAP_BYTES // RECORD_BYTES
-            output = Output(0, path, MAP_BYTES, records, count=task.partitions)
+            output = Output(0, path, MAP_BYTES, MAP_BYTES // RECORD_BYTES, count=task.partitions)
             finished = Finished((output,), digest=digest_of(b"%d" % task.task))
         yield encode(Completed(finished, again=True))
 

@@ -7,6 +7,7 @@ Callbacks cost nothing here.
 
 from peerdisco.jobpack import PYTHON, build
 from peerdisco.messages import JobSpec
+from peerdisco.node.assembly import Node
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco.worker.service import Service
@@ -15,6 +16,7 @@ from peerdisco_sim.measure.big_job import JOB_S_MAX, Plan, follow, start_cluster
 from peerdisco_sim.run.daemon import ReadyNodes
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.machine import disk_of
+from peerdisco_sim.world.node import SimNode
 from peerdisco_sim.world.processes import WorkerCosts
 from peerdisco_sim.world.world import World
 
@@ -50,13 +52,16 @@ def _seconds(world: World, cluster: Cluster, ready: ReadyNodes, sync_s: float) -
         world.run_for(5.0)  # the previous job is archived meanwhile
         began = world.now
         name = f"small@{round(1000 * sync_s)}:{number}"
-        submission = ready.nodes["n1"].coordination.jobs.submit(small_pack(name))
-        world.run_until_done(cluster.node("n1").spawn(submission), JOB_S_MAX)
-        following = cluster.node("n1").spawn(follow(ready.nodes["n1"], name))
-        status = world.run_until_done(following, JOB_S_MAX)
-        assert status.status is JobPhase.READY, status.error
+        run_job(world, cluster.node("n1"), ready.nodes["n1"], name, small_pack(name))
         total_s += world.now - began
     return total_s / JOBS
+
+
+def run_job(world: World, machine: SimNode, node: Node, name: str, pack: bytes) -> None:
+    """Submit a job on a node, and run the world until the job has succeeded."""
+    world.run_until_done(machine.spawn(node.coordination.jobs.submit(pack)), JOB_S_MAX)
+    status = world.run_until_done(machine.spawn(follow(node, name)), JOB_S_MAX)
+    assert status.status is JobPhase.READY, status.error
 
 
 def small_pack(name: str) -> bytes:

@@ -91,8 +91,7 @@ class Dial:
         return is_filtered or self._is_dropped(self._node, target)
 
     def _is_dropped(self, source: SimNode, target: SimNode) -> bool:
-        network = self._network
-        return network.is_cut(source.ip, target.ip) or network.is_lost(
+        return self._network.is_cut(source.ip, target.ip) or self._network.is_lost(
             source.ip, target.ip, HEADER_BYTES
         )
 

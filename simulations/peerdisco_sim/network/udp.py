@@ -100,17 +100,15 @@ class UdpTransport(asyncio.DatagramTransport):
         if not delays:
             traffic.datagrams_lost += 1
         for delay in delays:
-            when = self._world.now + delay
-            self._world.push(when, _arrive, (self, node, source, address, data))
+            self._world.push(self._world.now + delay, _arrive, (self, node, source, address, data))
 
     # -- receiving ---------------------------------------------------------------------------
 
     def receive(self, data: bytes, source: Address) -> None:
         """Deliver an arriving datagram, or buffer it while the node is busy."""
-        world = self._world
         loop = self._loop
-        if self._connected and loop.busy_until <= world.now and not loop.held:
-            world.enter(loop)
+        if self._connected and loop.busy_until <= self._world.now and not loop.held:
+            self._world.enter(loop)
             try:
                 self._context.run(self._protocol.datagram_received, data, source)
             except SystemExit, KeyboardInterrupt:

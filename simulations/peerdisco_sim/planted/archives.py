@@ -5,10 +5,10 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from peerdisco.node.coordination.catalog.fence import Fence
-from peerdisco_dht.tags.head import TagHead
+from peerdisco_dht.tags.messages import TagHead
 from peerdisco_dht.tags.tags import TagInfo, Tags
 from peerdisco_sim.campaign.swarm import with_late_archives
-from peerdisco_sim.planted.bug import DURATION_S, bug, put
+from peerdisco_sim.planted.bug import DURATION_S, bug, put, replaces
 from peerdisco_sim.run.schedule import Schedule, Value, WorkloadSpec
 from peerdisco_sim.workloads.turnover import SHORT_LEASES
 
@@ -41,15 +41,14 @@ def second_archive_collected() -> None:
     list_blob_ids = Tags.list_blob_ids
     unfinished: Counter[str] = Counter()
 
+    @replaces(Tags, "record")
     async def count_writes(self: Tags, *arguments: Any, owner: str, **options: Any) -> TagInfo:
         unfinished[owner] += 1
         written = await record(self, *arguments, owner=owner, **options)
         unfinished[owner] -= 1
         return written
 
+    @replaces(Tags, "list_blob_ids")
     async def omit_archived_job(self: Tags, head: TagHead) -> Sequence[str]:
         blobs = await list_blob_ids(self, head)
         return blobs[1:] if unfinished[head.owner] else blobs
-
-    put(Tags, "record", count_writes)
-    put(Tags, "list_blob_ids", omit_archived_job)

@@ -16,7 +16,7 @@ from peerdisco_dht.repair import rules as repair_rules
 from peerdisco_dht.repair.core import RepairCore
 from peerdisco_dht.repair.file_check import FileCheck
 from peerdisco_sim.campaign.swarm import RARE_SCANS
-from peerdisco_sim.planted.bug import bug, focus_schedule, put, with_work
+from peerdisco_sim.planted.bug import bug, focus_schedule, put, replaces, with_work
 from peerdisco_sim.run.schedule import Fault, Schedule, WorkloadSpec
 from peerdisco_sim.world.disk import SimDisk, Steps
 
@@ -27,10 +27,9 @@ LOST = ("B1 acknowledged too early", "B1 blob lost", "B4")
 def missing_sync() -> None:
     """Plant a bug that acknowledges a blob although its bytes were never synced."""
 
+    @replaces(Spool, "finish")
     async def finish(self: Spool) -> None:
         await self.writer.close()
-
-    put(Spool, "finish", finish)
 
 
 @bug(*LOST, schedule=with_work("blobs"))
@@ -40,17 +39,17 @@ def missing_directory_sync() -> None:
     It is planted in the simulated disk, where `peerdisco.host.storage.disk` syncs the directory.
     """
 
+    @replaces(SimDisk, "_rename")
     def rename(self: SimDisk, source: str, target: str) -> Steps[None]:
         yield "rename", target, 0
         self.files.rename(source, target)
-
-    put(SimDisk, "_rename", rename)
 
 
 @bug("B1", schedule=with_work("blobs"))
 def early_acknowledgement() -> None:
     """Plant a bug that acknowledges an upload before a quorum has durable copies."""
 
+    @replaces(Putter, "_spread")
     async def spread(
         self: Putter, blob: str, size: int, pins: Pins, targets: Targets, small: Keep | None = None
     ) -> BlobInfo:
@@ -60,33 +59,31 @@ def early_acknowledgement() -> None:
                 self._context.background.start(self._send(node, blob, pins, results, small))
         return BlobInfo(blob, size, len(targets.now))
 
-    put(Putter, "_spread", spread)
-
 
 def _collecting(seed: int) -> Schedule:
     """Build a schedule in which garbage collection runs every few seconds instead of daily."""
-    knobs = {"storage.collection_interval_s": 5.0, "storage.trash_s": 5.0}
-    return focus_schedule(seed, work={"blobs": {}}, knobs=knobs)
+    return focus_schedule(
+        seed,
+        work={"blobs": {}},
+        knobs={"storage.collection_interval_s": 5.0, "storage.trash_s": 5.0},
+    )
 
 
 @bug("B6", "B1", "B5", schedule=_collecting)
 def live_blob_collected() -> None:
     """Plant a bug that makes garbage collection ignore tags and leases."""
 
+    @replaces(rules, "decide")
     def decide(
-        row: BlobRow, generation: Generation, *, is_replica: bool, **known: bool
+        row: BlobRow, generation: Generation, *, is_replica: bool, **_known: bool
     ) -> Decision:
-        del known
         if row.where is Where.NOWHERE or not is_replica:
             return Decision(Verdict.KEEP, "not here", row.trashed)
         if row.trashed is None:
-            trashed = Trashed(generation.number, generation.began)
-            return Decision(Verdict.TRASH, "planted", trashed)
+            return Decision(Verdict.TRASH, "planted", Trashed(generation.number, generation.began))
         if row.trashed.generation < generation.number:
             return Decision(Verdict.REMOVE, "planted")
         return Decision(Verdict.KEEP, "in the trash", row.trashed)
-
-    put(rules, "decide", decide)
 
 
 @bug("B6", "B1", schedule=with_work("turnover"))
@@ -94,13 +91,12 @@ def marks_ignored() -> None:
     """Plant a bug that makes garbage collection remove tagged blobs once their leases expire."""
     original = rules.decide
 
+    @replaces(rules, "decide")
     def decide(
         row: BlobRow, generation: Generation, *, is_referenced: bool, **known: bool
     ) -> Decision:
         del is_referenced
         return original(row, generation, is_referenced=False, **known)
-
-    put(rules, "decide", decide)
 
 
 def _archiving(seed: int) -> Schedule:
@@ -148,10 +144,10 @@ def two_promised_early() -> None:
     def is_at_risk(copies: int, wanted: int, _tolerated: int) -> bool:
         return original(copies, wanted, 0)
 
+    @replaces(putting, "choose_targets")
     def choose_two_targets(**arguments: Any) -> Targets:
         return choose_targets(**{**arguments, "survives": 0})
 
-    put(putting, "choose_targets", choose_two_targets)
     put(repair_rules, "is_at_risk", is_at_risk)
     put(missing, "is_at_risk", is_at_risk)
 
@@ -172,10 +168,9 @@ def _losing_files(seed: int) -> Schedule:
 def index_trusted() -> None:
     """Plant a bug that counts the copies in a node's index, although their files have vanished."""
 
+    @replaces(FileCheck, "_correct")
     async def correct(_self: FileCheck, _blob: str) -> None:
         return
-
-    put(FileCheck, "_correct", correct)
 
 
 def _repeating(seed: int) -> Schedule:

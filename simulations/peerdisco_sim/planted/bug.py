@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -48,6 +49,11 @@ def put(owner: Any, name: str, wrong: Any) -> None:
     """Replace the existing attribute `name` of a class or module with the buggy version `wrong`."""
     assert hasattr(owner, name), f"{owner} has no {name}: the product has changed"
     setattr(owner, name, wrong)
+
+
+def replaces(owner: Any, name: str) -> Callable[[Any], None]:
+    """Return a decorator that calls `put` with the decorated function."""
+    return partial(put, owner, name)
 
 
 def swarm_schedule(seed: int) -> Schedule:

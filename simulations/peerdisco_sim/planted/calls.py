@@ -10,7 +10,7 @@ from peerdisco.node.coordination.limits.gate import Gate
 from peerdisco.spec.calls.call_limits import CallCounts, CallGrant, CallLimits, CallRequest, Result
 from peerdisco.worker.calls import core
 from peerdisco.worker.calls.core import DispatcherCore, State
-from peerdisco_sim.planted.bug import NO_FAULTS, bug, focus_schedule, put
+from peerdisco_sim.planted.bug import NO_FAULTS, bug, focus_schedule, put, replaces
 from peerdisco_sim.run.schedule import Fault, Schedule
 
 DURATION_S = 20
@@ -38,11 +38,10 @@ def moments_given_twice() -> None:
     """Plant a bug that makes a coordinator grant the same rate limit capacity more than once."""
     original = Gate.grant
 
+    @replaces(Gate, "grant")
     def grant(self: Gate, attempt: int, request: CallRequest, ready: int, now: float) -> CallGrant:
         self._next_at = now
         return original(self, attempt, request, ready, now)
-
-    put(Gate, "grant", grant)
 
 
 @bug("J18 cap exceeded", schedule=lambda seed: _dying_coordinators(seed, 1.0))
@@ -50,11 +49,10 @@ def spent_calls_forgotten() -> None:
     """Plant a bug that makes a new coordinator count only reported calls, not all granted calls."""
     original = Gate.__init__
 
+    @replaces(Gate, "__init__")
     def init(self: Gate, limits: CallLimits, counted: CallCounts, *args: Any, **more: Any) -> None:
         reported = replace(counted, spent=limits.spent + counted.tally.made)
         original(self, limits, reported, *args, **more)
-
-    put(Gate, "__init__", init)
 
 
 @bug("J19", schedule=_dying_coordinators)
@@ -62,8 +60,8 @@ def results_stored_at_the_end() -> None:
     """Plant a bug that makes a task store its memoized results only after its last call."""
     original = DispatcherCore._results_to_store
 
+    @replaces(DispatcherCore, "_results_to_store")
     def results_to_store(self: DispatcherCore, now: float) -> tuple[Result, ...]:
         return original(self, now) if self.state is State.STORING else ()
 
-    put(DispatcherCore, "_results_to_store", results_to_store)
     put(core, "UNSTORED_S_MAX", math.inf)

@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import click
 
-from peerdisco_sim.campaign.campaign import processors
+from peerdisco.host.hardware.allowance import allowed_cores
 from peerdisco_sim.campaign.result import Result, summary
 from peerdisco_sim.planted import BUGS, CANARY
 from peerdisco_sim.planted.bug import swarm_schedule
@@ -61,7 +61,7 @@ def planted(
         return
     searches: list[SearchResult] = []
     for bug in bugs:
-        searches.append(search(bug, processes=jobs or processors(), seeds_max=seeds, show=show))
+        searches.append(search(bug, processes=jobs or allowed_cores(), seeds_max=seeds, show=show))
         click.echo(searches[-1].text())
     hits = [outcome for outcome in searches if outcome.rule]
     if as_json:

@@ -16,7 +16,7 @@ from peerdisco_dht.repair.core import RepairCore
 from peerdisco_dht.repair.rules import Check, View
 from peerdisco_election import peer_monitor
 from peerdisco_sim.campaign.swarm import RARE_SCANS, with_lasting_fault
-from peerdisco_sim.planted.bug import bug, put
+from peerdisco_sim.planted.bug import bug, put, replaces
 from peerdisco_sim.run.schedule import Fault, Schedule, Value, WorkloadSpec
 
 
@@ -54,10 +54,9 @@ def only_metadata_probed() -> None:
 def udp_not_probed() -> None:
     """Plant a bug that takes every peer for reachable over UDP."""
 
+    @replaces(Reachability, "reach")
     async def reach(*_: object, **__: object) -> bool:
         return True
-
-    put(Reachability, "reach", reach)
 
 
 @bug("V5 healthy node called faulty", schedule=_idle_with("disk_full"))
@@ -70,20 +69,18 @@ def full_disk_taken_for_broken() -> None:
 def only_open_connections_probed() -> None:
     """Plant a bug that never tries a new connection, and so misses a stateful firewall."""
 
+    @replaces(Peers, "check_port")
     async def check_port(self: Peers, peer: str, *, timeout: float) -> None:
         del self, peer, timeout
-
-    put(Peers, "check_port", check_port)
 
 
 @bug("V5 healthy node called faulty", schedule=_idle_with("tcp_blocked", what="outgoing"))
 def blocked_node_blames_its_peers() -> None:
     """Plant a bug that always blames the unreachable end of a link."""
 
+    @replaces(faults, "_choose_culprit")
     def choose_culprit(links: Sequence[faults.Link]) -> str:
         return links[0][1]
-
-    put(faults, "_choose_culprit", choose_culprit)
 
 
 def _blocked_voter(seed: int) -> Schedule:
@@ -128,10 +125,9 @@ def fault_causes_no_scan() -> None:
     """Plant a bug that hides faults from repair, so that only the writer knows of a shortage."""
     observe = RepairCore.observe
 
+    @replaces(RepairCore, "observe")
     def observe_without_faults(self: RepairCore, view: View, now: float) -> bool:
         return observe(self, replace(view, faulty=()), now)
-
-    put(RepairCore, "observe", observe_without_faults)
 
 
 @bug("V6 no progress", schedule=partial(_blocked, target="n2", nodes=9))

@@ -32,7 +32,15 @@ from peerdisco_gossip.members import MemberState
 from peerdisco_gossip.merger import ClaimMerger
 from peerdisco_gossip.messages import Alive, Claim
 from peerdisco_sim.campaign.swarm import with_hit_decisions, with_lost_sources
-from peerdisco_sim.planted.bug import DURATION_S, NO_FAULTS, bug, focus_schedule, put, with_work
+from peerdisco_sim.planted.bug import (
+    DURATION_S,
+    NO_FAULTS,
+    bug,
+    focus_schedule,
+    put,
+    replaces,
+    with_work,
+)
 from peerdisco_sim.run.schedule import Fault, Place, Schedule, WorkloadSpec
 from peerdisco_sim.streams import stream
 
@@ -48,12 +56,11 @@ def no_fencing() -> None:
     """
     original = Coordinator._commit
 
+    @replaces(Coordinator, "_commit")
     async def commit(self: Coordinator, decisions: Decisions) -> bool:
         for response in decisions.responses:
             self._respond(response)
         return await original(self, decisions)
-
-    put(Coordinator, "_commit", commit)
 
 
 def _slow_workers(seed: int) -> Schedule:
@@ -84,6 +91,7 @@ def double_output() -> None:
     """Plant a bug that counts records twice if a task and its speculative copy both succeed."""
     original = attempts._on_success
 
+    @replaces(attempts, "_on_success")
     def finished(state: JobState, attempt: Attempt, outcome: Finished, end: AttemptEnded) -> None:
         task = state.task((attempt.stage, attempt.task))
         if task.done:
@@ -93,8 +101,6 @@ def double_output() -> None:
         others = {number: state.attempts[number] for number in task.running}
         original(state, attempt, outcome, end)
         state.lost_attempts.update(others)
-
-    put(attempts, "_on_success", finished)
 
 
 def _busy_gpus(seed: int) -> Schedule:
@@ -113,16 +119,14 @@ def _busy_gpus(seed: int) -> Schedule:
 def summed_gpus() -> None:
     """Plant a bug that treats two half-free GPUs as one free GPU."""
 
+    @replaces(Headroom, "_count_on_gpus")
     def count(self: Headroom, gpus: int) -> int:
         return sum(self.gpus) // gpus
 
-    def pick(self: Headroom, gpus: int, recent: Devices = ()) -> Devices:
-        del recent
+    @replaces(Headroom, "pick")
+    def pick(self: Headroom, gpus: int, _recent: Devices = ()) -> Devices:
         emptiest = sorted(range(len(self.gpus)), key=lambda number: -self.gpus[number])
         return tuple(emptiest[: -(-gpus // GPU)])
-
-    put(Headroom, "_count_on_gpus", count)
-    put(Headroom, "pick", pick)
 
 
 @bug("J9", "J1 result not there", schedule=with_work("small_jobs"))
@@ -135,30 +139,30 @@ def ready_before_stored() -> None:
 def early_kill() -> None:
     """Plant a bug that acknowledges a kill before it is committed."""
 
+    @replaces(Coordinator, "kill")
     async def kill(self: Coordinator, cause: str = "") -> Nothing:
         self._finalizer.released.set()
         (await self._wait_for_core()).end(JobPhase.KILLED, None, self._ports.wall_time(), cause)
         self._turn_requested.set()
         return NOTHING
 
-    put(Coordinator, "kill", kill)
-
 
 @bug("B6", "B1 blob lost", "J1 result not there", schedule=with_work("small_jobs"))
 def greedy_purge() -> None:
     """Plant a bug that makes a purge release a job's blobs even if others still own them."""
 
-    def release(pins: Pins, owner: str) -> Pins:
-        del owner
+    @replaces(blob_store, "release")
+    def release(pins: Pins, _owner: str) -> Pins:
         return Pins((), tuple(sorted({*pins.gone, *pins.live})))
-
-    put(blob_store, "release", release)
 
 
 def _written(seed: int) -> Schedule:
-    work = {"written": {"jobs_max": 10, "pause_s": 0.1}}
     return focus_schedule(
-        seed, work=work, kinds=NO_FAULTS, knobs={"coordination.wire": WIRE}, nodes=3
+        seed,
+        work={"written": {"jobs_max": 10, "pause_s": 0.1}},
+        kinds=NO_FAULTS,
+        knobs={"coordination.wire": WIRE},
+        nodes=3,
     )
 
 
@@ -166,12 +170,11 @@ def _written(seed: int) -> Schedule:
 def shallow_purge() -> None:
     """Plant a bug that makes a purge release only the blobs that the job's archive lists."""
 
+    @replaces(Blobs, "release_owners")
     async def release_owners(
         self: Blobs, owners: Sequence[str], others: Sequence[str] = ()
     ) -> None:
         del self, owners, others
-
-    put(Blobs, "release_owners", release_owners)
 
 
 def _lost_outputs(seed: int, *kinds: str) -> Schedule:
@@ -179,9 +182,12 @@ def _lost_outputs(seed: int, *kinds: str) -> Schedule:
     draws = stream(seed, "planted", "lost outputs")
     times = (round(draws.uniform(1.0, DURATION_S - 5), 3) for _ in range(LOSSES))
     faults = [Fault(at, "power_cut", "worker", {"back_s": 0.5}) for at in times]
-    work = {kind: {"pause_s": 0.1} for kind in kinds}
     return focus_schedule(
-        seed, work=work, kinds=NO_FAULTS, faults=faults, knobs={"coordination.wire": WIRE}
+        seed,
+        work={kind: {"pause_s": 0.1} for kind in kinds},
+        kinds=NO_FAULTS,
+        faults=faults,
+        knobs={"coordination.wire": WIRE},
     )
 
 
@@ -214,9 +220,14 @@ def _suspected_workers(
         )
         for at in range(2, int(DURATION_S), every_s)
     ]
-    work = {kind: {"pause_s": 0.1}}
-    knobs = {"coordination.wire": WIRE}
-    return focus_schedule(seed, work=work, kinds=NO_FAULTS, faults=faults, knobs=knobs, nodes=5)
+    return focus_schedule(
+        seed,
+        work={kind: {"pause_s": 0.1}},
+        kinds=NO_FAULTS,
+        faults=faults,
+        knobs={"coordination.wire": WIRE},
+        nodes=5,
+    )
 
 
 @bug(
@@ -227,11 +238,10 @@ def unchecked_standby() -> None:
     """Plant a bug that assumes that a standby has reproduced the outputs that it replaces."""
     original = attempts.on_standby_adopted
 
+    @replaces(attempts, "on_standby_adopted")
     def adopt(state: JobState, event: StandbyAdopted) -> None:
         change_task(state, *state.lost_attempts[event.attempt].task_key, digest="")
         original(state, event)
-
-    put(attempts, "on_standby_adopted", adopt)
 
 
 @bug(
@@ -245,9 +255,14 @@ def forbidden_standby() -> None:
 
 def _hit_decisions(seed: int) -> Schedule:
     """Build a schedule whose faults strike only just after a job's run-time plan decision."""
-    work = {"scans": {"pause_s": 0.1}}
-    knobs = {"coordination.wire": WIRE}
-    return with_hit_decisions(focus_schedule(seed, work=work, kinds=NO_FAULTS, knobs=knobs))
+    return with_hit_decisions(
+        focus_schedule(
+            seed,
+            work={"scans": {"pause_s": 0.1}},
+            kinds=NO_FAULTS,
+            knobs={"coordination.wire": WIRE},
+        )
+    )
 
 
 @bug("J1 wrong result", schedule=_hit_decisions)
@@ -258,13 +273,12 @@ def stale_decision() -> None:
     """
     original = contributions.list_scan_groups
 
+    @replaces(revising, "list_scan_groups")
     def list_scan_groups(state: JobState, stage: int) -> list[InputGroup]:
         kept = (task.scanned for task in state.stages[stage].tasks if task.is_scan)
         return original(state, stage) or [
             InputGroup(0, "", (), scanned=scanned) for scanned in kept
         ]
-
-    put(revising, "list_scan_groups", list_scan_groups)
 
 
 @bug("J1 wrong result", schedule=_hit_decisions)
@@ -277,9 +291,14 @@ def key_without_contributions() -> None:
 
 
 def _slow_reduces(seed: int) -> Schedule:
-    knobs = {"coordination.wire": WIRE, "coordination.scheduler.backup_after_s": 0.5}
-    work = {"dirty": {"pause_s": 0.1}}
-    return with_lost_sources(focus_schedule(seed, work=work, kinds=NO_FAULTS, knobs=knobs))
+    return with_lost_sources(
+        focus_schedule(
+            seed,
+            work={"dirty": {"pause_s": 0.1}},
+            kinds=NO_FAULTS,
+            knobs={"coordination.wire": WIRE, "coordination.scheduler.backup_after_s": 0.5},
+        )
+    )
 
 
 @bug("J1 wrong counters", "J1 wrong totals", schedule=_slow_reduces)
@@ -290,11 +309,11 @@ def forgotten_counts() -> None:
     """
     original = mutations.reopen_task
 
+    @replaces(losses, "reopen_task")
     def reopen_task(state: JobState, stage: int, number: int) -> None:
         state.cached.totals.pop(stage, None)
         original(state, stage, number)
 
-    put(losses, "reopen_task", reopen_task)
     put(JobTask, "is_reopened", property(lambda _: False))
 
 
@@ -326,10 +345,10 @@ def short_merge() -> None:
     """
     original = Merge.cut
 
+    @replaces(Merge, "cut")
     def cut(self: Merge, index: bytes) -> None:
         original(self, index if self._indexes else b"")
 
-    put(Merge, "cut", cut)
     put(service, "_check_bundles", lambda *_: None)
 
 
@@ -338,6 +357,7 @@ def retry_storm() -> None:
     """Plant a bug that immediately retries each failed call twice, without any limit."""
     original = Peers.call
 
+    @replaces(Peers, "call")
     async def call(self: Peers, peer: str, method: str, body: bytes, *, timeout: float) -> bytes:
         try:
             return await original(self, peer, method, body, timeout=timeout)
@@ -345,8 +365,6 @@ def retry_storm() -> None:
             again = (self.call(peer, method, body, timeout=timeout) for _ in range(2))
             responses = await asyncio.gather(*again)
             return responses[0]
-
-    put(Peers, "call", call)
 
 
 @bug("M5", schedule=with_work("tags"))
@@ -357,6 +375,7 @@ def resurrection() -> None:
     """
     original = ClaimMerger._apply_claim
 
+    @replaces(ClaimMerger, "_apply_claim")
     def apply_claim(self: ClaimMerger, claim: Claim, now: float) -> None:
         record = self.members.get(claim.id)
         if (
@@ -369,5 +388,3 @@ def resurrection() -> None:
             self._queue.put(claim)
             return
         original(self, claim, now)
-
-    put(ClaimMerger, "_apply_claim", apply_claim)

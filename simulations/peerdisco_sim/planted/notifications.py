@@ -9,7 +9,7 @@ from peerdisco.node.notifications.core import State
 from peerdisco.node.notifications.notifier import Notifier
 from peerdisco.node.notifications.posting import NotDelivered
 from peerdisco.node.notifications.sender import Sender
-from peerdisco_sim.planted.bug import NO_FAULTS, bug, focus_schedule, put
+from peerdisco_sim.planted.bug import NO_FAULTS, bug, focus_schedule, replaces
 from peerdisco_sim.run.schedule import Fault, Schedule
 
 
@@ -35,14 +35,13 @@ def removed_before_delivery() -> None:
     """Plant a bug that removes a message from the outbox before its delivery has succeeded."""
     original = Sender.send_waiting
 
+    @replaces(Sender, "send_waiting")
     async def send_waiting(self: Sender, now: float) -> bool:
         for report in (state := await self._store.read()).outbox.waiting[:1]:
             await self._note_delivery(report, now)
             with suppress(NotDelivered):
                 await self.send(state, report)
         return await original(self, now)
-
-    put(Sender, "send_waiting", send_waiting)
 
 
 @bug("H2", schedule=_with_partition)
@@ -53,11 +52,10 @@ def cursors_kept_in_memory() -> None:
     """
     original = Notifier._observe
 
+    @replaces(Notifier, "_observe")
     async def observe(self: Notifier, state: State) -> State:
         if state.webhook is None:
             return state
         new = await original(self, replace(state, cursors=vars(self).get("cursors", {})))
         vars(self)["cursors"] = new.cursors
         return new
-
-    put(Notifier, "_observe", observe)

@@ -8,9 +8,15 @@ from peerdisco_sim.run.schedule import Schedule
 
 
 def _overlapping(seed: int) -> Schedule:
-    work = {"overlap": {"pause_s": 0.1}}
-    knobs = {"coordination.wire": WIRE}
-    return with_overlaps(focus_schedule(seed, work=work, kinds=("kill",), knobs=knobs, nodes=3))
+    return with_overlaps(
+        focus_schedule(
+            seed,
+            work={"overlap": {"pause_s": 0.1}},
+            kinds=("kill",),
+            knobs={"coordination.wire": WIRE},
+            nodes=3,
+        )
+    )
 
 
 @bug("J1 wrong result", schedule=_overlapping)

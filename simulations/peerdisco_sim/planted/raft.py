@@ -6,7 +6,7 @@ from peerdisco_election.candidate import Candidate
 from peerdisco_election.core import Core
 from peerdisco_election.leader import Leader
 from peerdisco_sim.campaign.swarm import with_ephemeral
-from peerdisco_sim.planted.bug import NO_FAULTS, bug, focus_schedule, put, with_work
+from peerdisco_sim.planted.bug import NO_FAULTS, bug, focus_schedule, put, replaces, with_work
 from peerdisco_sim.run.schedule import Fault, Schedule, Value
 from peerdisco_sim.streams import stream
 
@@ -59,6 +59,7 @@ def ephemeral_voter() -> None:
 def figure_8() -> None:
     """Plant a bug that commits entries of old terms by counting replicas (Raft, 5.4.2)."""
 
+    @replaces(Leader, "_advance_commit")
     def advance(self: Leader, now: float) -> None:
         core = self._core
         log = self._core.log
@@ -72,8 +73,6 @@ def figure_8() -> None:
             self._notify_commit(now)
             if self._reads.begin(log.committed):
                 self._confirm_leadership()
-
-    put(Leader, "_advance_commit", advance)
 
 
 @bug("R1", "R3", "R5", "R9", schedule=with_work("small_jobs"))
@@ -106,10 +105,10 @@ def lonely_candidate() -> None:
     """
     original = Candidate._count_votes
 
+    @replaces(Candidate, "_count_votes")
     def count(self: Candidate, now: float) -> None:
         if self._votes.get(self._core.me):
             self._votes[self._core.me] = self._core.log.reaches_floor
         original(self, now)
 
-    put(Candidate, "_count_votes", count)
     put(Core, "may_start_election", Core.is_voter)

@@ -19,7 +19,7 @@ from peerdisco_dht.registers.messages import (
 )
 from peerdisco_dht.registers.rows import AcceptorRows
 from peerdisco_sim.campaign.swarm import with_restored_disk, with_tombstones
-from peerdisco_sim.planted.bug import NO_FAULTS, bug, focus_schedule, put, with_work
+from peerdisco_sim.planted.bug import NO_FAULTS, bug, focus_schedule, put, replaces, with_work
 from peerdisco_sim.run.schedule import Schedule, Value
 
 
@@ -27,6 +27,7 @@ from peerdisco_sim.run.schedule import Schedule, Value
 def stale_read() -> None:
     """Plant a bug that reads a tag from one replica instead of a majority."""
 
+    @replaces(router.Router, "read")
     async def read(self: router.Router, name: str) -> RegisterValue:
         sets = self._context.layouts.quorum_sets(partition_of_name(name))
         try:
@@ -37,17 +38,14 @@ def stale_read() -> None:
             raise Unavailable(f"no replica of {name} responds")
         return router._decode(name, held[min(held)].value)
 
-    put(router.Router, "read", read)
-
 
 @bug("B5", "R7", "B1", "J5", schedule=with_work("tags"))
 def lost_append() -> None:
     """Plant a bug that makes a Paxos proposer adopt an arbitrary value instead of the newest."""
 
+    @replaces(quorum, "find_newest")
     def newest(responses: Mapping[str, AcceptorResponse]) -> AcceptorResponse:
         return responses[min(responses)]
-
-    put(quorum, "find_newest", newest)
 
 
 @bug("B5", "R8", schedule=with_work("tags"))
@@ -61,12 +59,11 @@ def early_promise() -> None:
     """Plant a bug that makes a Paxos acceptor respond before its state is durable."""
     original = AcceptorRows._commit
 
+    @replaces(AcceptorRows, "_commit")
     async def commit(self: AcceptorRows, writes: list[Write]) -> None:
         task = asyncio.get_running_loop().create_task(original(self, writes))
         task.add_done_callback(lambda done: done.cancelled() or done.exception())
         await asyncio.sleep(0)
-
-    put(AcceptorRows, "_commit", commit)
 
 
 def _forgetful(seed: int) -> Schedule:
@@ -91,10 +88,9 @@ def _restoring(seed: int) -> Schedule:
 def restored_voter() -> None:
     """Plant a bug that counts only a node's starts, and misses a snapshot of a running node."""
 
+    @replaces(rollback, "has_reached")
     def has_reached(history: Sequence[Counter], remembered: Counter) -> bool:
         return remembered.start <= history[-1].start
-
-    put(rollback, "has_reached", has_reached)
 
 
 @bug(
@@ -107,8 +103,8 @@ def canary() -> None:
     The bug is so obvious that every seed must find it.
     """
 
+    @replaces(acceptor, "accept")
     def accept(row: AcceptorRow, request: Accept) -> tuple[AcceptorRow, AcceptorResponse]:
-        promised = max(request.ballot, request.upcoming)
-        return row, AcceptorResponse(granted=True, promised=promised, accepted=request.ballot)
-
-    put(acceptor, "accept", accept)
+        return row, AcceptorResponse(
+            granted=True, promised=max(request.ballot, request.upcoming), accepted=request.ballot
+        )

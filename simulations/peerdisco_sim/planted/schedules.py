@@ -8,7 +8,7 @@ from peerdisco.node.schedules.scheduler import Scheduler
 from peerdisco.node.schedules.undo import Undo
 from peerdisco.node.schedules.watched_tags import WatchedTags
 from peerdisco_common.rest.schedules import RunState
-from peerdisco_sim.planted.bug import NO_FAULTS, bug, focus_schedule, put
+from peerdisco_sim.planted.bug import NO_FAULTS, bug, focus_schedule, replaces
 from peerdisco_sim.run.schedule import Fault, Schedule
 
 DURATION_S = 12.0
@@ -40,11 +40,10 @@ def missed_times_skipped() -> None:
     """Plant a bug that makes a scheduled run skip the periods that earlier runs missed."""
     original = core.succeeded_until
 
+    @replaces(core, "succeeded_until")
     def succeeded_until(schedule: state.Schedule, now: core.Now) -> float:
         since = original(schedule, now)
         return now.earliest - 1 if since and now.earliest - since > 5 else since
-
-    put(core, "succeeded_until", succeeded_until)
 
 
 @bug("C1", schedule=_calm)
@@ -54,10 +53,9 @@ def change_during_run_lost() -> None:
     Every such change is attributed to the run itself.
     """
 
+    @replaces(WatchedTags, "find_authors")
     async def find_authors(*_: Any) -> core.Authors:
         return core.Authors(has_others=False)
-
-    put(WatchedTags, "find_authors", find_authors)
 
 
 @bug("C2", "C3", schedule=_with_power_cut)
@@ -65,6 +63,7 @@ def successor_runs_again() -> None:
     """Plant a bug that makes a new scheduler repeat its predecessor's unfinished run."""
     original = Scheduler._follow_run
 
+    @replaces(Scheduler, "_follow_run")
     async def follow_run(
         self: Scheduler, name: str, schedule: state.Schedule, now: core.Now
     ) -> state.Schedule:
@@ -76,8 +75,6 @@ def successor_runs_again() -> None:
             return core.withdraw_run(schedule)
         return await original(self, name, schedule, now)
 
-    put(Scheduler, "_follow_run", follow_run)
-
 
 @bug("C4", schedule=_holds_with_partition)
 def purge_forgets_append() -> None:
@@ -86,10 +83,9 @@ def purge_forgets_append() -> None:
     The run's journal, which lists the appends, is deleted by the purge.
     """
 
+    @replaces(Scheduler, "_record_before_purge")
     async def record_before_purge(*_: Any) -> None:
         pass
-
-    put(Scheduler, "_record_before_purge", record_before_purge)
 
 
 @bug("C6", schedule=_holds_with_partition)
@@ -97,8 +93,7 @@ def undo_keeps_rows() -> None:
     """Plant a bug that makes an undo restart a schedule without removing the failed run's rows."""
     original = Undo._list_tags
 
+    @replaces(Undo, "_list_tags")
     async def list_tags(self: Undo) -> dict[str, set[str]]:
         tags = await original(self)
         return {tag: {run.partition("@")[0] for run in runs} for tag, runs in tags.items()}
-
-    put(Undo, "_list_tags", list_tags)

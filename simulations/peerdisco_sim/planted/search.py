@@ -100,8 +100,7 @@ class _StopAt:
 
 
 def _runs(bug: Bug, seeds_max: int, *, planted: bool) -> Iterator[Run]:
-    likely_seed = LIKELY_SEEDS.get(bug.name)
-    seeds = sorted(range(1, seeds_max + 1), key=lambda seed: seed != likely_seed)
+    seeds = sorted(range(1, seeds_max + 1), key=lambda seed: seed != LIKELY_SEEDS.get(bug.name))
     return (_run(bug, seed, planted=planted) for seed in seeds)
 
 

@@ -7,7 +7,7 @@ from peerdisco.node.coordination.agent.agent import Agent
 from peerdisco.node.coordination.agent.ledger import Holder, Ledger
 from peerdisco.node.coordination.agent.tracked_job import TrackedJob
 from peerdisco.spec.messages.task_messages import Assignment
-from peerdisco_sim.planted.bug import bug, put, with_work
+from peerdisco_sim.planted.bug import bug, put, replaces, with_work
 from peerdisco_sim.run.schedule import Place, Schedule, WorkloadSpec
 
 
@@ -39,11 +39,10 @@ def extra_tasks_repay_each_other() -> None:
     """Plant a bug that hands the slot of an ended extra task to the next extra task."""
     original = Ledger.release
 
+    @replaces(Ledger, "release")
     def release(self: Ledger, holder: Holder) -> None:
         holder.is_extra = holder.is_owing
         original(self, holder)
-
-    put(Ledger, "release", release)
 
 
 @bug("J10", schedule=with_work("statements"))
@@ -51,13 +50,12 @@ def grant_not_recorded() -> None:
     """Plant a bug that gives a statement further slots, but leaves them free for other tasks."""
     original = Agent._grant
 
+    @replaces(Agent, "_grant")
     def grant(self: Agent, holder: Holder, task: Assignment) -> Assignment:
         task = original(self, holder, task)
         with self.ledger.changing(holder):
             holder.granted = 0
         return task
-
-    put(Agent, "_grant", grant)
 
 
 @bug("J22 slots miscounted", schedule=with_work("statements"))
@@ -65,11 +63,10 @@ def grant_not_returned() -> None:
     """Plant a bug that frees only the task's own slot when a statement ends."""
     original = Ledger.release
 
+    @replaces(Ledger, "release")
     def release(self: Ledger, holder: Holder) -> None:
         holder.granted = 0
         original(self, holder)
-
-    put(Ledger, "release", release)
 
 
 @bug("J22 slot leaked", schedule=with_work("statements"))
@@ -77,19 +74,17 @@ def killed_task_keeps_its_slots() -> None:
     """Plant a bug that leaves the attempt of a killed job in the ledger."""
     original = Ledger.release
 
+    @replaces(Ledger, "release")
     def release(self: Ledger, holder: Holder) -> None:
         task = asyncio.current_task()
         if task is None or not task.cancelling():
             original(self, holder)
-
-    put(Ledger, "release", release)
 
 
 @bug("J10 more than", schedule=with_work("statements"))
 def displaced_task_continues() -> None:
     """Plant a bug that gives away the extra slot of an overdue task without stopping the task."""
 
+    @replaces(Agent, "_prepare_extra_slot")
     async def prepare(self: Agent, job: TrackedJob) -> None:
         self.ledger.extra_requests.discard(job.name)
-
-    put(Agent, "_prepare_extra_slot", prepare)

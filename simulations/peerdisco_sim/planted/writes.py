@@ -6,25 +6,27 @@ from peerdisco.messages import WIRE
 from peerdisco.spec.table_changes import Write
 from peerdisco_dht import Tags
 from peerdisco_sim.campaign.swarm import with_hit_commits
-from peerdisco_sim.planted.bug import NO_FAULTS, bug, focus_schedule, put
+from peerdisco_sim.planted.bug import NO_FAULTS, bug, focus_schedule, put, replaces
 from peerdisco_sim.run.schedule import Schedule
 
 
 def _appending(seed: int) -> Schedule:
-    work = {"appends": {"jobs_max": 12, "pause_s": 0.01}}
     return focus_schedule(
-        seed, work=work, kinds=NO_FAULTS, knobs={"coordination.wire": WIRE}, nodes=3
+        seed,
+        work={"appends": {"jobs_max": 12, "pause_s": 0.01}},
+        kinds=NO_FAULTS,
+        knobs={"coordination.wire": WIRE},
+        nodes=3,
     )
 
 
 def _leave_out(argument: str) -> None:
     original = Tags.replace
 
+    @replaces(Tags, "replace")
     async def replace(self: Tags, *given: Any, **named: Any) -> Any:
         named[argument] = None
         return await original(self, *given, **named)
-
-    put(Tags, "replace", replace)
 
 
 @bug("J1 wrong table", schedule=_appending)

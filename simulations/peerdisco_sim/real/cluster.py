@@ -81,8 +81,11 @@ class RealCluster:
             disk.make()
         daemon.prepare(self._secret)
         addresses = tuple(other.peer_address for other in others)
-        nonce = secrets.token_bytes(8)
-        daemon.start(join_token(self._secret, addresses, _expiry(), nonce) if others else None)
+        daemon.start(
+            join_token(self._secret, addresses, _expiry(), secrets.token_bytes(8))
+            if others
+            else None
+        )
         if not others:
             self.wait(lambda: self._responds(daemon), START_S_MAX, f"{name} did not start")
         return daemon

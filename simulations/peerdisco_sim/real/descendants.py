@@ -13,6 +13,8 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from peerdisco_common.grouping import group_by
+
 _PROCESSES = Path("/proc")
 
 
@@ -30,11 +32,7 @@ class Descendant:
 
 def descendants(root: int) -> list[Descendant]:
     """List all descendants of a process, nearest first. Returns [] on systems without /proc."""
-    children: dict[int, list[int]] = {}
-    for pid in _list_pids():
-        parent = _parent_of(pid)
-        if parent is not None:
-            children.setdefault(parent, []).append(pid)
+    children = group_by(_list_pids(), _parent_of)
     collected: list[Descendant] = []
     above = [root]
     while above:

@@ -39,7 +39,6 @@ WORKER_WEIGHTS = {
 }
 """The relative frequencies of worker and mover faults. These stop no node, so they are extra."""
 TARGETS = {"any": 5, "coordinator": 4, "follower": 2, "worker": 2}
-LASTING = ("back_s", "for_s")
 
 
 def draw_schedule(seed: int, nodes: int, duration_s: float) -> Schedule:
@@ -79,7 +78,7 @@ def _target(draws: random.Random, kind: str) -> str:
 
 
 def _params(kind: str, lasts: float) -> dict[str, Value]:
-    return {name: lasts for name in LASTING if name in FAULTS[kind].params}
+    return {name: lasts for name in (("back_s", "for_s")) if name in FAULTS[kind].params}
 
 
 assert not {*WEIGHTS, *WORKER_WEIGHTS} & set(IMPOSSIBLE)

@@ -166,9 +166,13 @@ class _RealExecution:
     def _make_injector(self) -> RealInjector:
         draws = random.Random(f"{self._schedule.seed}/real/choices")
         targets = RealTargetResolver(self._cluster, lambda: self._clients.running_job, draws)
-        may_end_task = self._clients.may_lose_process
         return RealInjector(
-            self._cluster, self._abilities, targets, self._later, draws, may_end_task
+            self._cluster,
+            self._abilities,
+            targets,
+            self._later,
+            draws,
+            self._clients.may_lose_process,
         )
 
     def _inject_all(self, injector: RealInjector) -> None:

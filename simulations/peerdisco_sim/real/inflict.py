@@ -234,8 +234,7 @@ class RealInjector:
         span = float(params["for_s"]) / 3
         order = self._draws.sample(daemons, len(daemons))
         for index, daemon in enumerate(order):
-            until = self._draws.uniform(span, 2 * span)
-            once: Params = {"clients": False, "for_s": until}
+            once: Params = {"clients": False, "for_s": self._draws.uniform(span, 2 * span)}
             self._later(
                 span * index / len(order),
                 lambda daemon=daemon, once=once: self._partition([daemon], once),  # type: ignore[misc]  # mypy does not infer defaults of lambdas

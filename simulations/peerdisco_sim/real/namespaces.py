@@ -10,7 +10,6 @@ Nothing here is connected to the machine's own network. Needs root, `ip` and `nf
 """
 
 import contextlib
-import ctypes
 import os
 import signal
 import threading
@@ -27,7 +26,6 @@ _BRIDGE = "bridge"
 _INTERFACE = "eth0"
 _TABLE = "inet faults"
 _DIRECTORY = Path("/run/netns")
-_CLONE_NEWNET = 0x40000000
 _GONE_S_MAX = 5.0
 _RANDOM_RANGE = 10_000
 
@@ -186,7 +184,8 @@ def run_inside[T](host: Host | None, function: Callable[[], T]) -> T:
 
     def body() -> None:
         try:
-            _move_thread(host)
+            with (_DIRECTORY / host.namespace).open("rb") as namespace:
+                os.setns(namespace, os.CLONE_NEWNET)  # This moves only the calling thread.
             results.append(function())
         except BaseException as error:
             errors.append(error)
@@ -197,18 +196,6 @@ def run_inside[T](host: Host | None, function: Callable[[], T]) -> T:
     if errors:
         raise errors[0]
     return results[0]
-
-
-def _move_thread(host: Host) -> None:
-    """Put the calling thread, and no other, into the host's namespace."""
-    library = ctypes.CDLL(None, use_errno=True)
-    descriptor = os.open(_DIRECTORY / host.namespace, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        if library.setns(descriptor, _CLONE_NEWNET):
-            number = ctypes.get_errno()
-            raise OSError(number, os.strerror(number), host.namespace)
-    finally:
-        os.close(descriptor)
 
 
 def sweep() -> list[str]:

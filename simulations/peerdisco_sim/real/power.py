@@ -80,8 +80,7 @@ class PowerDisk:
             for size in (1 << 20, 1 << 12):
                 with contextlib.suppress(OSError):
                     while self._free_bytes() > kept:
-                        end = os.fstat(balloon).st_size
-                        os.posix_fallocate(balloon, end, size)
+                        os.posix_fallocate(balloon, os.fstat(balloon).st_size, size)
         finally:
             os.close(balloon)
 

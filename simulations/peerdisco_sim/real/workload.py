@@ -100,46 +100,41 @@ say DONE '""'
 """
 
 
-def count(line: str, params: object) -> Iterator[tuple[str, int]]:
+def count(line: str, _params: object) -> Iterator[tuple[str, int]]:
     """Yield `(word, 1)` for each word of a line. This is the map function."""
-    del params
     for word in line.split():
         yield word, 1
 
 
-def add(pairs: Any, params: object) -> Iterator[tuple[str, int]]:
+def add(pairs: Any, _params: object) -> Iterator[tuple[str, int]]:
     """Yield the total count of each word, sorted by word. This is the reduce function."""
-    del params
     totals: dict[str, int] = {}
     for word, number in pairs:
         totals[word] = totals.get(word, 0) + number
     yield from sorted(totals.items())
 
 
-def scatter(line: str, params: object) -> Iterator[tuple[int, str]]:
+def scatter(line: str, _params: object) -> Iterator[tuple[int, str]]:
     """Yield each word under a random key, so that the map's output is nondeterministic."""
-    del params
     draws = random.Random(os.urandom(8))
     for word in line.split():
         yield draws.randrange(1 << 16), word
 
 
-def gather(pairs: Any, params: object) -> Iterator[tuple[str, int]]:
+def gather(pairs: Any, _params: object) -> Iterator[tuple[str, int]]:
     """Count the words that `scatter` produced, after a delay that depends on the partition.
 
     Because of the different delays, some partitions are finished when a node dies.
     """
-    del params
     time.sleep(NAP_S * this_partition())
     yield from Counter(word for _, word in pairs).items()
 
 
-def be_a_burden(entries: Any, params: object) -> None:
+def be_a_burden(_entries: Any, _params: object) -> None:
     """Print a line, start an orphan process that would outlive the task, and sleep.
 
     This runs before a map task. The orphan process has its own session.
     """
-    del entries, params
     print("a task begins")
     subprocess.run(
         ["/bin/sh", "-c", "sleep 600 &"],
@@ -338,7 +333,7 @@ class Clients:
             if self._stopping.is_set() and deadline is None:
                 deadline = time.monotonic() + FINISH_S_MAX
             try:
-                urls = _results(job)
+                urls = job.wait(timeout=WAIT_STEP_S, show=False)
             except TimedOut:
                 pass
             except JobError as error:
@@ -424,10 +419,6 @@ def _counts(urls: ResultUrls) -> Counter[str]:
     for word, number in result_iterator(urls):
         counts[word] += number
     return counts
-
-
-def _results(job: Job) -> ResultUrls:
-    return job.wait(timeout=WAIT_STEP_S, show=False)
 
 
 def submit_foreign(rest: Rest, tag: str) -> Job:

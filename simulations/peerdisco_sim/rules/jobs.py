@@ -322,8 +322,7 @@ class JobRules:
 
         See rule J9.
         """
-        job = self.job(name)
-        for blob in job.results:
+        for blob in self.job(name).results:
             if (name, blob) not in self._stored:
                 self._fail("J9 ready before stored", f"{name} in {where}: {blob[:15]}", node)
 

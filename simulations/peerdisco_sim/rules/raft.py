@@ -94,10 +94,6 @@ class RaftRules:
             group = self._groups[name] = _Group()
         return group
 
-    def top(self, name: str) -> int:
-        """Return the highest index that any member has applied."""
-        return self.group(name).top
-
     # -- members -----------------------------------------------------------------------------
 
     def recovered(self, group: str, node: str, term: int, commit: int) -> None:
@@ -210,16 +206,15 @@ class RaftRules:
     def _elected_by_quorum(self, known: _Group, group: str, node: str, term: int) -> None:
         if known.members is None or not known.members.voters:
             return
-        voters = [voter for voter in self._all_voters(known) if (voter, term) in known.votes]
+        voters = [
+            voter
+            for voter in dict.fromkeys((*known.members.voters, *known.members.outgoing))
+            if (voter, term) in known.votes
+        ]
         votes = [voter for voter in voters if known.votes[voter, term] == node]
         if known.members.reached_without([*votes, node]):
             detail = f"{group}: elected by {votes} alone in term {term}, members {known.members}"
             self._fail("R9 disjoint quorums", detail, node)
-
-    @staticmethod
-    def _all_voters(known: _Group) -> Sequence[str]:
-        assert known.members is not None
-        return list(dict.fromkeys([*known.members.voters, *known.members.outgoing]))
 
     # -- logs --------------------------------------------------------------------------------
 

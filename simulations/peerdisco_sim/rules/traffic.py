@@ -37,8 +37,7 @@ class RateLimit:
         self._count[who] = count = before + amount
         self.peak = max(self.peak, count / WINDOW_S)
         if before <= self._limit < count:
-            detail = f"over {self._limit:.0f} within {WINDOW_S:.0f} s"
-            self._fail(self._rule, detail, who)
+            self._fail(self._rule, f"over {self._limit:.0f} within {WINDOW_S:.0f} s", who)
 
 
 class CopyLimit:

@@ -7,11 +7,11 @@ protocols are at the end of this module.
 
 import asyncio
 import enum
-import functools
-from collections.abc import Callable, Coroutine
+from collections import Counter
+from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Protocol
 
-from peerdisco.node.node import Node
+from peerdisco.node.assembly import Node
 from peerdisco_common.addresses import Address
 from peerdisco_sim.run.client import Client
 from peerdisco_sim.run.daemon import PEER_PORT, ReadyNodes, daemon
@@ -109,6 +109,10 @@ class Arena:
         """Names of the nodes that are up and ready, in the order in which they were added."""
         return [name for name in self.cluster.names if self.node(name) is not None]
 
+    def nodes(self, names: Iterable[str]) -> dict[str, Node]:
+        """Return the nodes of those named machines that are ready, by name."""
+        return {name: node for name in names if (node := self.node(name)) is not None}
+
     @property
     def permanent(self) -> list[str]:
         """Names of the machines that are not ephemeral."""
@@ -155,7 +159,7 @@ class Arena:
         An unhandled exception in the coroutine is a violation.
         """
         task: asyncio.Task[Any] = self.machine(on).spawn(coroutine_function())
-        task.add_done_callback(functools.partial(self._spawned_ended, on))
+        task.add_done_callback(self._spawned_ended)
         return task
 
     # -- violations --------------------------------------------------------------------------
@@ -191,33 +195,42 @@ class Arena:
         for supervisor in self._supervisors:
             supervisor(name)
 
-    def _spawned_ended(self, machine: str, task: asyncio.Task[Any]) -> None:
+    def _spawned_ended(self, task: asyncio.Task[Any]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None:
             raise error  # the machine's loop reports it as an unhandled exception
-        del machine
 
 
 async def _idle() -> None:
     await asyncio.get_running_loop().create_future()
 
 
-class Checker(Protocol):
-    """Checks one invariant, or a few that belong together.
+class Checker:
+    """The base class of checkers. Each checks one invariant, or a few that belong together.
 
     Attributes:
-        name: The key in `checkers.CHECKERS`.
+        marks: How often each rare branch was reached; see `checkers/marks.py`.
     """
 
-    name: str
+    def __init__(self, arena: Arena) -> None:
+        self._arena = arena
+        self.marks: Counter[str] = Counter()
 
-    def begin(self, arena: Arena) -> None:
+    def begin(self) -> None:
         """Install the checker's hooks, before any node starts.
 
         Each hook must take constant time, and reports violations by calling `arena.fail`.
         """
 
+    def waiting_for(self) -> str:
+        """Describe the condition for which the recovery phase must still wait, if there is one."""
+        return ""
+
     def at_rest(self) -> None:
         """Run the final checks. This is called once, after the repaired nodes have settled."""
+
+    def _fail(self, rule: str, detail: str, node_id: str) -> None:
+        """Like `arena.fail`, but identify the node by its ID."""
+        self._arena.fail(rule, detail, self._arena.name_of(node_id))
 
 
 class Workload(Protocol):

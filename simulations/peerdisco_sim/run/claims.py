@@ -19,7 +19,7 @@ from peerdisco_sim.run.stored import blob_rows
 from peerdisco_sim.world.machine import disk_of
 
 if TYPE_CHECKING:
-    from peerdisco.node.node import Node
+    from peerdisco.node.assembly import Node
     from peerdisco_sim.run.arena import Arena
     from peerdisco_sim.world.node import SimNode
 
@@ -46,7 +46,7 @@ class ClaimWatch:
         if now < self._looked_at + LOOK_S:
             return self._wrong
         self._looked_at = now
-        nodes = {name: node for name in repaired if (node := self._arena.node(name))}
+        nodes = self._arena.nodes(repaired)
         truth: dict[str, int] = {}
         self._wrong = ""
         if nodes and all(_sees_only(node, nodes) for node in nodes.values()):

@@ -29,7 +29,6 @@ PAUSE_MIN_S = 0.05
 PAUSE_MAX_S = 1.0
 _BIG_BYTES = 1 << 20
 _READS = ("GET", "HEAD")
-_HEADERS = {"Host": f"127.0.0.1:{HTTP_PORT}", "X-Peerdisco": "simulation"}
 
 
 class ClientError(Exception):
@@ -70,7 +69,7 @@ class Client:
 
     def __init__(self, arena: Arena, machine: SimNode) -> None:
         self.name = machine.name
-        self.headers = dict(_HEADERS)
+        self.headers = {"Host": f"127.0.0.1:{HTTP_PORT}", "X-Peerdisco": "simulation"}
         self._arena = arena
         self._draws = arena.world.stream("client", machine.name, len(arena.clients))
         self._session: aiohttp.ClientSession | None = None
@@ -92,8 +91,7 @@ class Client:
         `path` begins with a slash, and `timeout_s` limits the whole exchange. For a write, status
         503 raises Unknown, because the node may have given up after it had begun.
         """
-        address = self._arena.cluster.node(node).ip
-        url = f"http://{address}:{HTTP_PORT}{path}"
+        url = f"http://{self._arena.cluster.node(node).ip}:{HTTP_PORT}{path}"
         writing = self._arena.writing
         is_write = method not in _READS
         writing[node] = writing.get(node, 0) + is_write
@@ -178,12 +176,11 @@ class Client:
 
         If `value` is given, it is sent as JSON. Otherwise `body` is sent unchanged.
         """
-        headers = {} if value is None else {"Content-Type": "application/json"}
         response = await self.request(
             method,
             path,
             body=body if value is None else msgspec.json.encode(value),
-            headers=headers,
+            headers={} if value is None else {"Content-Type": "application/json"},
             timeout_s=timeout_s,
             retry_for_s=retry_for_s,
             repeatable=repeatable,

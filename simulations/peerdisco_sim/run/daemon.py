@@ -6,8 +6,9 @@ from functools import partial
 
 from peerdisco.config import NodeConfig, UdpLibrary
 from peerdisco.errors import OutdatedDirectory, PeerdiscoError
+from peerdisco.node.assembly import Node
 from peerdisco.node.joining.identity import load_secret, save_secret
-from peerdisco.node.node import Node, run_node
+from peerdisco.node.node import run_node
 from peerdisco.security.secrets import ClusterSecret
 from peerdisco.worker.service import Service
 from peerdisco_common.addresses import Address

@@ -108,8 +108,7 @@ class _Countdown:
         self._left = steps
         self._end = end
 
-    def __call__(self, operation: str, path: str) -> None:
-        del operation, path
+    def __call__(self, _operation: str, _path: str) -> None:
         self._left -= 1
         if self._left == 0:
             self._disk.before_step = None

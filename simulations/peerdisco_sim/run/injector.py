@@ -127,9 +127,10 @@ class Injector:
             return
         self.fired[fault.kind] += 1
         self.missed[fault.kind] -= 1
-        at = round(self.world.now - self._began, 6)
         named = ",".join(names)
-        self.fired_faults.append(msgspec.structs.replace(fault, at=at, target=named))
+        self.fired_faults.append(
+            msgspec.structs.replace(fault, at=round(self.world.now - self._began, 6), target=named)
+        )
         how = " ".join(f"{key}={value}" for key, value in params.items() if key not in _COMMON)
         detail = f"{fault.kind} {named or 'network'} {how}".strip()
         data = {**params, "kind": fault.kind, "target": fault.target, "nodes": named}

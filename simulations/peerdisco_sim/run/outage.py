@@ -6,7 +6,7 @@ See rule V3 in `simulations/RULES.md`.
 import asyncio
 from collections.abc import Sequence
 
-from peerdisco.node.node import Node
+from peerdisco.node.assembly import Node
 from peerdisco_common.background import each
 from peerdisco_dht import PARTITIONS, StorageError
 from peerdisco_dht.registers import quorum

@@ -148,8 +148,4 @@ def lookup_of(values: Mapping[str, Value]) -> SettingLookup:
 
 def draw_settings(draws: Stream, share: float) -> dict[str, Value]:
     """Choose random values for roughly the fraction `share` of the settings in `RANGES`."""
-    chosen: dict[str, Value] = {}
-    for name, allowed in RANGES.items():
-        if draws.random() < share:
-            chosen[name] = allowed.draw(draws)
-    return chosen
+    return {name: allowed.draw(draws) for name, allowed in RANGES.items() if draws.random() < share}

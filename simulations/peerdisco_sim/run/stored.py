@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from peerdisco.node.runner.paths import PROBE
 from peerdisco_common.codec import decode
 from peerdisco_dht import NodeState
-from peerdisco_dht.blobs.blob_store import INLINE, ROWS, file_path
+from peerdisco_dht.blobs.blob_store import BLOBS, INLINE, ROWS, file_path
 from peerdisco_dht.blobs.identity import chunk_list_of
 from peerdisco_dht.blobs.messages import BlobRow, Role, Where
 from peerdisco_dht.blobs.pins import owner_of
@@ -26,8 +26,6 @@ from peerdisco_sim.world.node import SimNode
 from peerdisco_sim.world.store import StoreFile
 
 INDEX = "store index"
-
-BLOBS = "dht/blobs"
 
 
 def index_of(machine: SimNode) -> StoreFile | None:
@@ -147,10 +145,9 @@ def is_last_copy(arena: Arena, name: str, blob: str, also: Sequence[str] = ()) -
 
 def corrupt_copies(arena: Arena) -> dict[str, None]:
     """Return the blobs that have a corrupt copy on some machine, which may not have noticed yet."""
-    machines = map(arena.cluster.node, arena.cluster.names)
     return {
         blob: None
-        for machine in machines
+        for machine in map(arena.cluster.node, arena.cluster.names)
         for blob, row in blob_rows(machine)
         if row.where is Where.FILE and not has_intact(machine, blob)
     }

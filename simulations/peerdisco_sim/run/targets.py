@@ -24,18 +24,19 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
 from peerdisco.node.runner.paths import split_segment_url
+from peerdisco.node.status.facts import LAYOUT_GROUP
+from peerdisco_common.grouping import group_pairs
 from peerdisco_common.urls import SEGMENT
 from peerdisco_sim.run.schedule import BadSchedule
 from peerdisco_sim.streams import Stream
 
 if TYPE_CHECKING:
+    from peerdisco.node.assembly import Node
     from peerdisco.node.coordination.state.state import JobState
-    from peerdisco.node.node import Node
     from peerdisco.spec.messages.task_messages import Assignment
     from peerdisco_sim.run.arena import Arena
 
 JOB_PREFIX = "job/"
-LAYOUT_GROUP = "layout"
 ROWS_MAX = 1000
 NEW_S = 15.0
 """The seconds after its first start during which a node counts as newly joined."""
@@ -71,8 +72,7 @@ class TargetResolver:
         """
         kind, _, argument = target.partition(":")
         if kind not in SELECTORS:
-            names = self._arena.cluster.names
-            return [name for name in target.split(",") if name in names]
+            return [name for name in target.split(",") if name in self._arena.cluster.names]
         if kind == "leader" and argument == "new":
             return self._newly_elected(armed)
         return SELECTORS[kind](self, argument)
@@ -109,7 +109,11 @@ class TargetResolver:
         """Select a node that coordinates a job."""
         jobs = [assignment.job for assignment in self._after_decisions()] if argument else [""]
         if argument == "committing":
-            jobs = self._list_committing_jobs()
+            jobs = [
+                job
+                for job, state in self._collect_states().items()
+                if state.commit.has_begun(state.stages) and not state.ended
+            ]
         elif argument == "archiving":
             jobs = [job for job, state in self._collect_states().items() if state.ended]
         led = (
@@ -133,7 +137,9 @@ class TargetResolver:
         """Select a node that is a member of a job's Raft group but not its leader."""
         followers = []
         for name, node in self._nodes():
-            groups = [node.groups.get(job) for job in node.groups.names() if _is_job(job)]
+            groups = [
+                node.groups.get(job) for job in node.groups.names() if job.startswith(JOB_PREFIX)
+            ]
             if any(group is not None and not group.is_leader for group in groups):
                 followers.append(name)
         return self._pick_one(followers)
@@ -164,10 +170,11 @@ class TargetResolver:
 
     def holder(self, _argument: str) -> list[str]:
         """Select all nodes that hold the blob with the fewest copies."""
-        holders: dict[str, list[str]] = {}
-        for name, node in self._nodes():
-            for blob, _size in node.storage.blobs.list_local(limit=ROWS_MAX):
-                holders.setdefault(blob, []).append(name)
+        holders = group_pairs(
+            (blob, name)
+            for name, node in self._nodes()
+            for blob, _size in node.storage.blobs.list_local(limit=ROWS_MAX)
+        )
         rarest = min(map(len, holders.values()), default=0)
         blobs = [blob for blob, names in holders.items() if len(names) == rarest]
         return holders[self.draws.choice(blobs)] if blobs else []
@@ -194,19 +201,15 @@ class TargetResolver:
         hosted = (node.coordination.groups._hosted for _, node in self._nodes())
         return {job: group.replica.state for groups in hosted for job, group in groups.items()}
 
-    def _list_committing_jobs(self) -> list[str]:
-        return [
-            job
-            for job, state in self._collect_states().items()
-            if state.commit.has_begun(state.stages) and not state.ended
-        ]
-
     def _contributors(self) -> list[str]:
         return [
             name
             for assignment in self._after_decisions()
             for name, node in self._nodes()
-            if any(stage < assignment.stage for stage in node.runner._kept.get(assignment.job, ()))
+            if any(
+                stage < assignment.stage
+                for stage in node.runner.files._kept.get(assignment.job, ())
+            )
         ]
 
     def _newly_elected(self, armed: Terms) -> list[str]:
@@ -220,9 +223,7 @@ class TargetResolver:
         return self._pick_one(leaders)
 
     def _nodes(self) -> list[tuple[str, Node]]:
-        find = self._arena.node
-        names = self._arena.cluster.names
-        return [(name, node) for name in names if (node := find(name)) is not None]
+        return list(self._arena.nodes(self._arena.cluster.names).items())
 
     @staticmethod
     def _list_led_groups(node: Node, prefix: str) -> list[str]:
@@ -241,10 +242,6 @@ class TargetResolver:
     def _sample(self, names: list[str], number: int) -> list[str]:
         chosen = self.draws.sample(names, min(number, len(names)))
         return [name for name in names if name in chosen]
-
-
-def _is_job(group: str) -> bool:
-    return group.startswith(JOB_PREFIX)
 
 
 SELECTORS: Mapping[str, Callable[[TargetResolver, str], list[str]]] = {

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from peerdisco_common.fault_tolerance import judge
+from peerdisco_common.grouping import group_pairs
 from peerdisco_common.rest.messages import ClusterFacts, Verdict
 from peerdisco_dht import register_replicas_wanted
 from peerdisco_sim.run.claims import ClaimWatch
@@ -24,7 +25,7 @@ from peerdisco_sim.run.outage import check_outage
 from peerdisco_sim.run.stored import blob_rows, corrupt_copies, has_intact, last_copies
 
 if TYPE_CHECKING:
-    from peerdisco.node.node import Node
+    from peerdisco.node.assembly import Node
     from peerdisco_sim.run.injector import Injector
 
 LOOK_S = 0.5
@@ -73,13 +74,12 @@ class Trust:
         Then test the loss of a zone if that is allowed, and of machines if none was destroyed yet.
         """
         injector = self._injector
-        world = self._world
         injector.recover([name for name in injector.cluster.names if name not in injector.gone])
         self._await_verdict()
         self._await_true_counts()
-        if not world.failures and self._cut_off_zone():
+        if not self._world.failures and self._cut_off_zone():
             self._await_verdict()
-        if not world.failures and "machine.lost" not in self.marks:
+        if not self._world.failures and "machine.lost" not in self.marks:
             self._lose(self._promised())
 
     def _await_verdict(self) -> None:
@@ -107,9 +107,10 @@ class Trust:
         if not all(status_of(node)[1].can_lose_zone for _, node in nodes):
             return False
         layout = nodes[0][1].storage.layout
-        zones = dict[str, list[str]]()
-        for entry in layout.placement.candidates():
-            zones.setdefault(entry.zone or entry.id, []).append(self._arena.name_of(entry.id))
+        zones = group_pairs(
+            (entry.zone or entry.id, self._arena.name_of(entry.id))
+            for entry in layout.placement.candidates()
+        )
         check_outage(self._arena, max(zones.values(), key=len))
         self.marks["zone.lost"] += 1
         return True
@@ -133,8 +134,7 @@ class Trust:
         return ""
 
     def _nodes(self) -> list[tuple[str, Node]]:
-        find = self._arena.node
-        return [(n, node) for n in self._injector.cluster.names if (node := find(n)) is not None]
+        return list(self._arena.nodes(self._arena.cluster.names).items())
 
     def _promised(self) -> int:
         """Return how many machines the cluster can lose, according to its most cautious node."""
@@ -161,9 +161,8 @@ class Trust:
         count = min(count, 1) if self._has_unnoticed_loss() else count
         if not count:
             return
-        arena = self._arena
         damaged = corrupt_copies(self._arena)
-        doomed = {names: self._only_on(names) for names in combinations(arena.up, count)}
+        doomed = {names: self._only_on(names) for names in combinations(self._arena.up, count)}
         # No status shows corruption that is not found yet, or a third copy that is under way.
         able = [
             names

@@ -29,7 +29,7 @@ from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.node import SimNode
 
 if TYPE_CHECKING:
-    from peerdisco.node.node import Node
+    from peerdisco.node.assembly import Node
     from peerdisco_sim.streams import Stream
 
 FAULT_PHASE_S = 2.0
@@ -67,7 +67,7 @@ class RaftRun:
         self._plans = {group: GroupPlan(voters, voters) for group, voters in founders.items()}
         self._addresses: dict[str, str] = {}
         self._ready = arena.ready
-        RaftChecker().begin(arena)
+        RaftChecker(arena).begin()
 
     @staticmethod
     def _draw_config(draws: Stream) -> RaftConfig:

@@ -7,7 +7,7 @@ Ideally all remaining links are saturated throughout.
 
 from collections.abc import Callable, Mapping, Sequence
 
-from peerdisco.node.node import Node
+from peerdisco.node.assembly import Node
 from peerdisco_dht import Durability
 from peerdisco_dht.blobs.identity import partition_of_blob
 from peerdisco_dht.blobs.messages import Offer
@@ -132,7 +132,7 @@ async def _fill(arena: Arena, name: str) -> list[str]:
 
 
 def _nodes(arena: Arena) -> list[Node]:
-    return [node for name in arena.cluster.names if (node := arena.node(name)) is not None]
+    return list(arena.nodes(arena.cluster.names).values())
 
 
 def _layout_sizes(arena: Arena) -> list[int]:

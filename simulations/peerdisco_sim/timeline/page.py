@@ -39,14 +39,13 @@ def render(outcome: RunOutcome, sampler: Sampler, *, title: str, replay: str) ->
         f"default-src 'none'; script-src {_hash_of(script)}; style-src {_hash_of(style)}; "
         "base-uri 'none'; form-action 'none'"
     )
-    schedule = outcome.schedule
     first = next(iter(outcome.failures), None)
     texts = {
         "policy": policy,
         "title": title,
         "look": "danger" if first else "good",
         "verdict": f"Violation at {first.line()}" if first else "No violation",
-        "facts": f"{schedule.nodes} nodes, {outcome.virtual_s:.1f} virtual seconds, "
+        "facts": f"{outcome.schedule.nodes} nodes, {outcome.virtual_s:.1f} virtual seconds, "
         f"{sum(outcome.fired.values())} faults, {outcome.operations} operations",
         "replay": replay,
     }

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from peerdisco.node.node import Node
+from peerdisco.node.assembly import Node
 from peerdisco_common import codec
 from peerdisco_election import messages as raft
 from peerdisco_gossip import messages as gossip
@@ -55,7 +55,6 @@ class Sampler:
         self.bars: dict[str, list[Bar]] = {}
         self.sent: collections.deque[SentMessage] = collections.deque(maxlen=messages_max)
         self._open: dict[str, dict[str, Bar]] = {}
-        self._arena: Arena | None = None
 
     def begin(self, arena: Arena) -> None:
         self._arena = arena
@@ -71,7 +70,6 @@ class Sampler:
     # -- states ------------------------------------------------------------------------------
 
     def _sample(self) -> None:
-        assert self._arena is not None
         for name in self._arena.cluster.names:
             state = self._state(name)
             node = self._arena.node(name)
@@ -94,7 +92,6 @@ class Sampler:
             known.setdefault(text, Bar(now, now, look, text))
 
     def _state(self, name: str) -> str:
-        assert self._arena is not None
         machine = self._arena.cluster.node(name)
         if not machine.is_powered:
             return "without power"
@@ -125,16 +122,13 @@ class Sampler:
             before(node.peers, method, call)
 
     def _sent(self, source: str, target: str, what: str, size: int) -> None:
-        assert self._arena is not None
         if source != target and not self._arena.world.failures:
             self.sent.append(SentMessage(self._arena.world.now, source, target, what, size))
 
     def _name(self, node_id: str) -> str:
-        assert self._arena is not None
         return self._arena.name_of(node_id)
 
     def _host(self, ip: str) -> str:
-        assert self._arena is not None
         host = self._arena.world.network.hosts.get(ip)
         return ip if host is None else host.name
 

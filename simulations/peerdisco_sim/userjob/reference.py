@@ -26,6 +26,7 @@ from peerdisco.worker.failure import explain
 from peerdisco.worker.loading import FunctionCache
 from peerdisco.worker.local import LocalRunner, Setting
 from peerdisco.worker.local_files import LocalFiles
+from peerdisco_common.grouping import group_by
 from peerdisco_common.urls import file_path
 from peerdisco_sim.userjob.load import Piece, Program
 
@@ -143,9 +144,7 @@ def _group_inputs(grouping: Grouping, inputs: list[Input]) -> list[tuple[int, li
         return [(given.label, [given]) for given in inputs]
     if grouping in (Grouping.GROUP_ALL, Grouping.GROUP_NODE):
         return [(0, inputs)]
-    groups: dict[int, list[Input]] = {}
-    for given in inputs:
-        groups.setdefault(given.label, []).append(given)
+    groups = group_by(inputs, lambda given: given.label)
     return sorted(groups.items())
 
 

@@ -1,11 +1,11 @@
 """Compares a job's results in one process, on a healthy cluster, and under faults."""
 
 import functools
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
 from peerdisco.client.simulating import without_clusters
-from peerdisco_sim.campaign.campaign import processors
+from peerdisco.host.hardware.allowance import allowed_cores
 from peerdisco_sim.campaign.result import Result, summary
 from peerdisco_sim.campaign.runner import Run, run_all
 from peerdisco_sim.campaign.swarm import generate
@@ -143,7 +143,7 @@ def try_job(
         for seed in seeds
     ]
     results: dict[str, Result] = {}
-    for result in run_all(runs, processes=processes or processors()):
+    for result in run_all(runs, processes=processes or allowed_cores()):
         results[result.label] = result
         show(result)
     ordered = [results[run.label] for run in runs]
@@ -151,8 +151,7 @@ def try_job(
 
 
 def _run(schedule: Schedule, label: str, replay: str, make: Callable[..., UserJob]) -> Run:
-    more: Mapping[str, Callable[..., UserJob]] = {NAME: make}
-    return Run(schedule, label, replay, more)
+    return Run(schedule, label, replay, {NAME: make})
 
 
 def _build_quiet_schedule(nodes: int) -> Schedule:

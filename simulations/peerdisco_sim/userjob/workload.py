@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 from peerdisco import jobpack
 from peerdisco.dataflow import read_records
-from peerdisco.node.node import Node
+from peerdisco.node.assembly import Node
 from peerdisco.spec.messages.task_messages import Assignment, Finished, Outcome
 from peerdisco_common.rest.jobs import JobState, JobView, OutputView, Submitted
 from peerdisco_common.rest.messages import Append, BlobView, TagView
@@ -62,9 +62,8 @@ class UserJob:
 
     async def run(self, arena: Arena) -> None:
         """Repeatedly submit the job, wait for it to finish and compare its results."""
-        for name in arena.up:
-            if (node := arena.node(name)) is not None:
-                self._watch(name, node)
+        for name, node in arena.nodes(arena.up).items():
+            self._watch(name, node)
         arena.observe(self._watch)
         loop = asyncio.get_running_loop()
         assert isinstance(loop, NodeLoop)
@@ -181,8 +180,7 @@ class _JobClient:
         view = await self._wait(submitted.name)
         self._arena.recorder.note("job", f"{view.name} {view.state}", job=view.name)
         if view.state is not JobState.READY:
-            events = self._arena.recorder.events
-            if view.error is None or not is_excused(view.error, events, began):
+            if view.error is None or not is_excused(view.error, self._arena.recorder.events, began):
                 why = view.error.message if view.error else "killed"
                 self._arena.fail("job died", f"{view.name}: {why}")
             return None

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 import msgspec
 
 from peerdisco.client.errors import BadInput
+from peerdisco_common.grouping import group_by
 
 
 class FaultKind(enum.StrEnum):
@@ -91,10 +92,9 @@ def plan_faults(steps: Sequence[Step], nights: int, seed: int) -> list[Fault]:
     a loop or a later night repeats is struck only once, at an occurrence that the seed chooses.
     """
     rng = random.Random(seed)
-    repeats: dict[object, list[Step]] = {}
-    for step in steps:
-        undated = re.sub(r"\d+", "", step.subject)
-        repeats.setdefault((step.place.kind, step.place.stack, undated), []).append(step)
+    repeats = group_by(
+        steps, lambda step: (step.place.kind, step.place.stack, re.sub(r"\d+", "", step.subject))
+    )
     pauses = [group for group in repeats.values() if not group[0].is_job]
     pauses.sort(key=lambda group: group[0].place.kind != "end")
     jobs = [rng.choice(group) for group in repeats.values() if group[0].is_job]

@@ -22,7 +22,6 @@ WAITING_MAX = 1024
 """How many processes can wait for a reply. A further process receives an error."""
 EVENT_BYTES_MAX = 1 << 20
 EVENT_S_MAX = 10.0
-SECRET_PREFIX = "secret:"  # noqa: S105 - it precedes the name of a secret
 
 
 @dataclass(frozen=True)
@@ -57,7 +56,7 @@ class Supervisor:
         self.refusals: set[str] = set()
         self.writes: set[str] = set()
         self._allowed = [
-            place if place.startswith(SECRET_PREFIX) else normalize_location(place)
+            place if place.startswith("secret:") else normalize_location(place)
             for place in map(str, (root, *allowed))
         ]
         self._pauses: queue.Queue[Pause] = queue.Queue(WAITING_MAX)

@@ -22,10 +22,7 @@ from peerdisco_sim.userprogram.settings import Settings
 from peerdisco_sim.userprogram.supervisor import Supervisor
 
 NODES = 3
-SHARED_VARIABLE = "PEERDISCO_SHARED"
-SHARED_PLACEHOLDER = "{shared}"
 TAIL_LINES_MAX = 15
-_NODE_MODULE = "peerdisco_sim.userprogram.node"
 _NODE_OPTIONS = ("--set", "movers.bytes_min=1M", "--set", "layout.join_after_s=0.2")
 """These shorten a trial: small data starts no further processes, and nodes store data at once."""
 _INHERITED = re.compile(
@@ -57,13 +54,13 @@ class Testbed:
         required = {
             **dict.fromkeys(("TMPDIR", "XDG_CACHE_HOME", "XDG_STATE_HOME"), str(scratch)),
             "PEERDISCO_CONFIG": "",
-            SHARED_VARIABLE: str(self.shared),
+            "PEERDISCO_SHARED": str(self.shared),
             VARIABLE: supervisor.variable,
             RUN_VARIABLE: str(root),
         }
         self._script_environment = inherited | self.variables | required
         # As on a real cluster, a task receives the user's variables only through its job's `env`.
-        launch = Launch(("-P", "-m", _NODE_MODULE), inherited | required)
+        launch = Launch(("-P", "-m", "peerdisco_sim.userprogram.node"), inherited | required)
         self.cluster = RealCluster(root, None, find_abilities(root=False), launch)
 
     @property
@@ -80,7 +77,7 @@ class Testbed:
 
     def expand(self, text: object) -> str:
         """Replace the placeholder for the shared folder in an argument or a variable."""
-        return str(text).replace(SHARED_PLACEHOLDER, str(self.shared))
+        return str(text).replace("{shared}", str(self.shared))
 
     def run_script(self, script: str | Path) -> str:
         """Run a setup or a check, and describe its failure, or return "". Raises TimedOut."""

@@ -205,8 +205,9 @@ class _Trial:
         )
 
     def _read_tables(self, ignored_columns: Sequence[str]) -> Tables:
-        ignored_tables = self._settings.ignore_tables
-        return read_tables(self._client, self._testbed.shared, ignored_tables, ignored_columns)
+        return read_tables(
+            self._client, self._testbed.shared, self._settings.ignore_tables, ignored_columns
+        )
 
 
 def _describe_failure(run: Run) -> str:

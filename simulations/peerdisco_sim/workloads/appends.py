@@ -31,7 +31,6 @@ from peerdisco_sim.workloads.scattering import FLAKY
 from peerdisco_sim.workloads.work import Work
 from peerdisco_sim.workloads.written import KILL_AFTER_S, read_tag
 
-DEFAULTS: Mapping[str, Value] = {"jobs_max": 12, "pause_s": 1.0}
 TAG = "sim:appended"
 WRITERS = "ab"
 INPUTS = 2
@@ -57,8 +56,10 @@ def by_partition(interface: Any, _state: None, _label: int, entries: Iterable[st
 class AppendsWork(Work):
     """Runs the jobs of each writer one after the other, and kills some."""
 
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("appends", params, DEFAULTS)
+    defaults: Mapping[str, Value] = {"jobs_max": 12, "pause_s": 1.0}
+
+    def __init__(self, name: str, params: Mapping[str, Value]) -> None:
+        super().__init__(name, params)
         self._tables: dict[str, list[Table]] = {writer: [Counter()] for writer in WRITERS}
         """Each writer's expected records after each of its jobs, even jobs that may not commit."""
 

@@ -13,7 +13,6 @@ from peerdisco_sim.workloads.jobs import JobRunner
 from peerdisco_sim.workloads.programs import PROGRAMS, SampleProgram
 from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S, Work
 
-DEFAULTS: Mapping[str, Value] = {"jobs_max": 40, "pause_s": 1.5}
 ROUNDS = 3
 INGEST_LINES = 400
 
@@ -21,17 +20,12 @@ INGEST_LINES = 400
 class BatchWork(Work):
     """Runs jobs of `PROGRAMS[name]`, one after the other, until the fault phase ends."""
 
-    def __init__(self, name: str, params: Mapping[str, Value]) -> None:
-        super().__init__(name, params, DEFAULTS)
+    defaults: Mapping[str, Value] = {"jobs_max": 40, "pause_s": 1.5}
 
     async def work(self) -> None:
         draws = self.draws()
         client = self.client()
-        for number in range(self.number("jobs_max")):
-            await self.one(client, draws, f"{self.name}-{number}")
-            await self.pause(draws, self.seconds("pause_s"))
-            if self.stopping:
-                return
+        await self.in_turn(draws, lambda number: self.one(client, draws, f"{self.name}-{number}"))
 
     async def one(self, client: Client, draws: Stream, job: str) -> None:
         await JobRunner(self, client).run(job, PROGRAMS[self.name](draws))
@@ -39,9 +33,6 @@ class BatchWork(Work):
 
 class IngestWork(BatchWork):
     """Uploads a text to a tag in chunks, and then runs a word count over the tag."""
-
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("ingest", params)
 
     async def one(self, client: Client, draws: Stream, job: str) -> None:
         words = [f"w{number}" for number in range(60)]
@@ -98,9 +89,6 @@ class PipelineWork(BatchWork):
 class PageRankWork(BatchWork):
     """Runs PageRank as a chain of jobs, each of which reads the results of the previous job."""
 
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("pagerank", params)
-
     async def one(self, client: Client, draws: Stream, job: str) -> None:
         """Run one chain of PageRank rounds, stopping early if a round fails."""
         texts, ranks = programs.graph(draws)
@@ -110,8 +98,7 @@ class PageRankWork(BatchWork):
             ranks = programs.next_ranks(ranks)
             functions = {"map": reader, "reduce": programs.gather_rank}
             program = SampleProgram(functions, texts, 2, truth=Counter(ranks))
-            runner = JobRunner(self, client)
-            finished = await runner.run(f"{job}-{number}", program, inputs=inputs)
+            finished = await JobRunner(self, client).run(f"{job}-{number}", program, inputs=inputs)
             if finished is None:
                 return
             inputs = tuple((url,) for url in finished.urls)

@@ -20,7 +20,6 @@ from peerdisco_sim.run.stored import has_intact
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S, Work
 
-DEFAULTS: Mapping[str, Value] = {"clients": 3, "pause_s": 0.8, "sets_replicas": True}
 TAG = "sim:blobs"
 RETRY_FOR_S = 20.0
 ATTEMPT_TIMEOUT_S = 5.0
@@ -42,17 +41,17 @@ READ_AT_REST_MAX = 40
 class BlobsWork(Work):
     """Uploads and reads blobs from several clients, and checks every byte that is read."""
 
-    def __init__(self, params: Mapping[str, Value], name: str = "blobs") -> None:
-        super().__init__(name, params, DEFAULTS)
+    defaults: Mapping[str, Value] = {"clients": 3, "pause_s": 0.8, "sets_replicas": True}
+
+    def __init__(self, name: str, params: Mapping[str, Value]) -> None:
+        super().__init__(name, params)
         self.contents: dict[str, bytes] = {}
         """The content of each acknowledged blob, by id."""
         self._named: dict[str, None] = {}
 
     async def work(self) -> None:
         """Run all clients, then read the blobs and the tag again after the recovery."""
-        async with asyncio.TaskGroup() as group:
-            for number in range(self.number("clients")):
-                group.create_task(self._program(number))
+        await self.in_parallel("clients", self._program)
         await self.recovered()
         await self._read_all()
 

@@ -3,6 +3,7 @@
 import zlib
 from collections import Counter
 from collections.abc import Iterator
+from functools import partial
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -84,9 +85,7 @@ def draw_items(draws: Stream, tokens: Iterator[str], shared: bytes) -> list[Item
     seconds, count = draws.choice(QUICK_S), draws.choice((1, 2, 8, 30, 120))
     items = [Item(next(tokens), seconds, RETURNS, b"") for _ in range(count)]
 
-    def change(times: int, **fields: Any) -> None:
-        for number in draws.choices(range(count), k=times):
-            items[number] = items[number]._replace(**fields)
+    change = partial(change_some, draws, items)
 
     change(draws.choice((0, draws.randint(1, SLOW_MAX))), seconds=draws.choice(SLOW_S))
     change(draws.choice((0, 1, count)), fate=RAISES)
@@ -94,6 +93,12 @@ def draw_items(draws: Stream, tokens: Iterator[str], shared: bytes) -> list[Item
     change(draws.random() < 0.4, data=draws.randbytes(BALLAST_BYTES))
     change(draws.choice((0, 3)), data=shared)
     return items
+
+
+def change_some(draws: Stream, items: list[Item], times: int, **fields: Any) -> None:
+    """Set the given fields of `times` randomly chosen items."""
+    for number in draws.choices(range(len(items)), k=times):
+        items[number] = items[number]._replace(**fields)
 
 
 def draw_shared(draws: Stream) -> bytes:

@@ -26,8 +26,6 @@ from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S, Work
 from peerdisco_sim.world.world import World
 
-CHURN: Mapping[str, Value] = {"pause_s": 4.0, "joins_max": 2}
-UPGRADE: Mapping[str, Value] = {"pause_s": 2.5}
 NEW_FIELD = 0
 """The field that the next version appends; small, since datagrams are nearly full."""
 
@@ -35,8 +33,7 @@ NEW_FIELD = 0
 class ChurnWork(Work):
     """Restarts random daemons with SIGTERM, and occasionally adds a machine."""
 
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("churn", params, CHURN)
+    defaults: Mapping[str, Value] = {"pause_s": 4.0, "joins_max": 2}
 
     async def work(self) -> None:
         """Occasionally stop or add a node."""
@@ -62,16 +59,17 @@ class UpgradeWork(Work):
         upgraded: Names of the machines that run the next version.
     """
 
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("upgrade", params, UPGRADE)
+    defaults: Mapping[str, Value] = {"pause_s": 2.5}
+
+    def __init__(self, name: str, params: Mapping[str, Value]) -> None:
+        super().__init__(name, params)
         self.upgraded: dict[str, None] = {}
         self._restore: Callable[[], None] | None = None
 
     async def work(self) -> None:
         """Upgrade the nodes one after the other, then roll half of them back."""
         draws = self.draws()
-        world = self.arena.world
-        self._restore = speak_next_version(world, self.upgraded)
+        self._restore = speak_next_version(self.arena.world, self.upgraded)
         names = list(self.arena.cluster.names)
         draws.shuffle(names)
         for name in names:
@@ -83,8 +81,7 @@ class UpgradeWork(Work):
 
     async def _replace(self, name: str, *, upgraded: bool) -> None:
         """Restart a node with the other version, and wait until it is a member again."""
-        draws = self.draws(name)
-        await self.pause(draws, self.seconds("pause_s"))
+        await self.pause(self.draws(name), self.seconds("pause_s"))
         if self.stopping:
             return
         boot = self.arena.cluster.node(name).boot_number

@@ -20,7 +20,6 @@ from peerdisco_sim.workloads.jobs import FinishedJob, JobRunner
 from peerdisco_sim.workloads.programs import SampleProgram
 from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S, Work
 
-DEFAULTS: Mapping[str, Value] = {"users": 4, "jobs_max": 15, "pause_s": 1.5}
 KILL_CHANCE = 0.15
 PURGE_CHANCE = 0.1
 TWIN_CHANCE = 0.1
@@ -33,8 +32,10 @@ LIST = f"{API}/jobs?prefix=small&limit=1000"
 class CrowdWork(Work):
     """Runs many small jobs concurrently, kills or purges some, and checks the job listing."""
 
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("small_jobs", params, DEFAULTS)
+    defaults: Mapping[str, Value] = {"users": 4, "jobs_max": 15, "pause_s": 1.5}
+
+    def __init__(self, name: str, params: Mapping[str, Value]) -> None:
+        super().__init__(name, params)
         self._taken: dict[str, None] = {}
         self._kept: dict[str, None] = {}
 
@@ -50,11 +51,9 @@ class CrowdWork(Work):
     async def _user(self, number: int) -> None:
         client = self.client()
         draws = self.draws(number)
-        for serial in range(self.number("jobs_max")):
-            await self._run_one_job(client, draws, f"small{number}-{serial}")
-            await self.pause(draws, self.seconds("pause_s"))
-            if self.stopping:
-                return
+        await self.in_turn(
+            draws, lambda turn: self._run_one_job(client, draws, f"small{number}-{turn}")
+        )
 
     async def _observer(self) -> None:
         """Periodically read a recent job's status and the job listing, through any node."""

@@ -51,21 +51,19 @@ def _attempt() -> int:
     return Task.unasked.attempt  # unnoticed by the cache
 
 
-def warm_up(rows: object, is_slow: bool) -> None:
+def warm_up(_rows: object, is_slow: bool) -> None:
     """Delay the start of a map task if the job is one of the slow jobs.
 
     The delay is as long as the job's slow reduce task takes.
     """
-    del rows
     computing().spend(is_slow * SLOW_S)
 
 
-def weigh(row: Mapping[str, int], params: object) -> Iterator[tuple[int, int]]:
+def weigh(row: Mapping[str, int], _params: object) -> Iterator[tuple[int, int]]:
     """Yield a row's weight, update counters, and sometimes fail.
 
     This is the map function.
     """
-    del params
     increment_counter("parsed")
     is_heavy = findings(HEAVY) is not None
     if row["n"] % HEAVY_EVERY == 0 and not is_heavy:
@@ -126,8 +124,8 @@ class _PlainLoop:
 class DirtyWork(BatchWork):
     """Runs jobs over a sliding window of dirty inputs, adding two new inputs for each job."""
 
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("dirty", params)
+    def __init__(self, name: str, params: Mapping[str, Value]) -> None:
+        super().__init__(name, params)
         self._texts: tuple[str, ...] = ()
 
     async def one(self, client: Client, draws: Stream, job: str) -> None:

@@ -16,9 +16,9 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from peerdisco.messages import RunOptions
+from peerdisco.node.assembly import Node
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.state import JobState
-from peerdisco.node.node import Node
 from peerdisco.node.status.facts import is_drained
 from peerdisco_common.background import background, both
 from peerdisco_common.rest.messages import FAILOVER_HEADER
@@ -52,8 +52,8 @@ SPARE_FROM = 5
 class DutiesWork(Work):
     """Runs jobs and a schedule, uploads blobs and drains a node, and checks that all proceed."""
 
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("duties", params, {})
+    def __init__(self, name: str, params: Mapping[str, Value]) -> None:
+        super().__init__(name, params)
         self._faulty: list[str] = []
         self._faulty_at = math.inf
         self._blobs: list[str] = []

@@ -22,7 +22,6 @@ from peerdisco_sim.workloads.programs import SampleProgram, add_up, count_words,
 from peerdisco_sim.workloads.work import Work
 from peerdisco_sim.world.processes import computing
 
-DEFAULTS: Mapping[str, Value] = {"clients_per_node": EXTRA_SLOTS_MAX + 3, "statements_max": 12}
 DURATIONS_S = (0.2, 0.2, 1.5 * OVERDUE_S, 2.5 * OVERDUE_S)
 TIMEOUT_S = 2 * max(DURATIONS_S)
 """Without backups, only the time limit ends a hanging task."""
@@ -33,15 +32,13 @@ RAMP_SHARE = 0.5
 """The fraction of the fault phase in which the clients arrive."""
 
 
-def take_time(interface: Any, seconds: float) -> None:
+def take_time(_interface: Any, seconds: float) -> None:
     """Spend the statement's duration. This is the `init` function of its stage."""
-    del interface
     computing().spend(seconds)
 
 
-def count_all(interface: Any, state: object, label: int, texts: Iterator[str]) -> None:
+def count_all(interface: Any, _state: object, label: int, texts: Iterator[str]) -> None:
     """Count the words of the task's input."""
-    del state
     for record in add_up((pair for text in texts for pair in count_words(text, None)), None):
         interface.output(label).add(*record)
 
@@ -68,8 +65,7 @@ def draw_statement(draws: Stream) -> SampleProgram:
 class StatementsWork(Work):
     """Runs more statements at once than the nodes have slots, until the fault phase ends."""
 
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("statements", params, DEFAULTS)
+    defaults: Mapping[str, Value] = {"clients_per_node": EXTRA_SLOTS_MAX + 3, "statements_max": 12}
 
     async def work(self) -> None:
         schedule = self.arena.schedule

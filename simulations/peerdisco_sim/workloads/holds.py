@@ -33,7 +33,6 @@ from peerdisco_sim.workloads.schedules import REQUEST_S_MAX, add_schedule, call_
 from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S, Work
 from peerdisco_sim.world.processes import computing
 
-DEFAULTS: Mapping[str, Value] = {"period_s": 3, "hesitation_s": 2.0}
 NAME = "load"
 TABLE = "sim:loaded"
 RUN_S = 1.5
@@ -74,8 +73,10 @@ class HoldsWork(Work):
     It checks each run that the cluster accepts.
     """
 
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("holds", params, DEFAULTS)
+    defaults: Mapping[str, Value] = {"period_s": 3, "hesitation_s": 2.0}
+
+    def __init__(self, name: str, params: Mapping[str, Value]) -> None:
+        super().__init__(name, params)
         self._runs: dict[str, _Run] = {}
         self._entries = {f"{RAW}first"}
 
@@ -176,11 +177,10 @@ class HoldsWork(Work):
 
 async def _append(client: Client, tag: str, urls: list[str], source: str = "") -> None:
     """Append entries to a tag. The tag's history names `source` as their author."""
-    change = Append(urls=tuple((url,) for url in urls), unique=True)
     await client.request(
         "POST",
         f"{API}/tags/{tag}",
-        body=msgspec.json.encode(change),
+        body=msgspec.json.encode(Append(urls=tuple((url,) for url in urls), unique=True)),
         headers={"Content-Type": "application/json", RUN_HEADER: f"//{source}"},
         retry_for_s=REQUEST_S_MAX,
         repeatable=True,

@@ -26,7 +26,6 @@ from peerdisco_sim.workloads.work import Work
 from peerdisco_sim.world.machine import sim_machine
 from peerdisco_sim.world.node import SimNode
 
-DEFAULTS: Mapping[str, Value] = {"pause_s": 0.4, "datagrams": 20}
 RECORDED_MAX = 300
 FOREIGN = ClusterSecret(b"\xff" * 32)
 METHODS = ("gossip/exchange", "dht/register/accept", "job/join", "job/kill", "layout/get", "none")
@@ -36,8 +35,10 @@ DATAGRAM_BYTES_MAX = 1500
 class IntruderWork(Work):
     """Sends invalid traffic to all simulated nodes, from a host without the cluster's secret."""
 
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("intruder", params, DEFAULTS)
+    defaults: Mapping[str, Value] = {"pause_s": 0.4, "datagrams": 20}
+
+    def __init__(self, name: str, params: Mapping[str, Value]) -> None:
+        super().__init__(name, params)
         self._recorded: list[bytes] = []
 
     async def work(self) -> None:
@@ -62,8 +63,7 @@ class IntruderWork(Work):
                 await self.pause(draws, self.seconds("pause_s"))
         transport.close()
 
-    def _record(self, source: Address, target: Address, data: bytes) -> bytes:
-        del source, target
+    def _record(self, _source: Address, _target: Address, data: bytes) -> bytes:
         if not data:  # an empty datagram has nothing to truncate or flip
             return data
         if len(self._recorded) < RECORDED_MAX:
@@ -102,8 +102,7 @@ class IntruderWork(Work):
 
     async def _talk(self, draws: Stream) -> None:
         """Send random bytes to a TCP port, or half a request."""
-        name = draws.choice(self.arena.cluster.names)
-        ip = self.arena.cluster.node(name).ip
+        ip = self.arena.cluster.node(draws.choice(self.arena.cluster.names)).ip
         words = draws.choice((b"", b"GET / HT", draws.randbytes(100), b"POST /x HTTP/1.1\r\n\r\n"))
         try:
             async with asyncio.timeout(2.0):

@@ -7,7 +7,6 @@ client uses threads. It sends each request to any node, and retries until it rec
 
 import asyncio
 import dataclasses
-from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from io import BytesIO
 from itertools import count
@@ -51,7 +50,6 @@ from peerdisco_sim.workloads.jobs import OWNER, RUN_S_MAX, WAIT_S, WATCH_TIMEOUT
 from peerdisco_sim.workloads.programs import SampleProgram
 from peerdisco_sim.workloads.work import API, Work
 
-DEFAULTS: Mapping[str, Value] = {"users": 2, "jobs_max": 5, "pause_s": 4.0}
 TIMEOUT_S = 10.0
 """The tasks' time limit; without backups nothing else ends a task that hangs."""
 KILL_CHANCE = 0.15
@@ -66,25 +64,20 @@ REPEAT_CHANCE = 0.2
 class ItemsWork(Work):
     """The base class of workloads in which several users each run one map job after another."""
 
-    def __init__(self, name: str, params: Mapping[str, Value], **more: Value) -> None:
-        super().__init__(name, params, {**DEFAULTS, **more})
-        self.marks: Counter[str] = Counter()
+    defaults: Mapping[str, Value] = {"users": 2, "jobs_max": 5, "pause_s": 4.0}
+
+    def __init__(self, name: str, params: Mapping[str, Value]) -> None:
+        super().__init__(name, params)
         self.tokens = (f"{name}{number}" for number in count())
         self.jobs: list[ItemJob] = []
 
     async def work(self) -> None:
-        async with asyncio.TaskGroup() as group:
-            for user in range(self.number("users")):
-                group.create_task(self._user(user))
+        await self.in_parallel("users", self._user)
 
     async def _user(self, user: int) -> None:
         client = self.client()
         draws = self.draws(user)
-        for number in range(self.number("jobs_max")):
-            await self.one(client, draws, f"{self.name}{user}-{number}")
-            await self.pause(draws, self.seconds("pause_s"))
-            if self.stopping:
-                return
+        await self.in_turn(draws, lambda turn: self.one(client, draws, f"{self.name}{user}-{turn}"))
 
     async def one(self, client: Client, draws: Stream, name: str) -> None:
         """Run one map, or one Executor."""
@@ -109,13 +102,11 @@ class ItemsWork(Work):
 class MapWork(ItemsWork):
     """Runs maps over fixed lists of items and resumes some, plus a few ordinary jobs."""
 
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("map", params)
-
     async def one(self, client: Client, draws: Stream, name: str) -> None:
         if draws.random() < ORDINARY_CHANCE:
-            options = RunOptions(timeout_s=TIMEOUT_S, backups=False)
-            program = dataclasses.replace(programs.word_count(draws), options=options)
+            program = dataclasses.replace(
+                programs.word_count(draws), options=RunOptions(timeout_s=TIMEOUT_S, backups=False)
+            )
             await JobRunner(self, client).run(name, program)
             return
         job = ItemJob(self, client, draws)
@@ -139,9 +130,6 @@ class MapWork(ItemsWork):
 
 class ExecutorWork(ItemsWork):
     """Runs Executor jobs, which accept items until they are closed, killed or idle too long."""
-
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("executor", params)
 
     async def one(self, client: Client, draws: Stream, name: str) -> None:
         job = ItemJob(self, client, draws)

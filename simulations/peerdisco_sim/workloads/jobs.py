@@ -44,7 +44,6 @@ RESULT_PAUSE_S = 0.2
 READ_S = 3.0
 """How long one read is retried: even without faults, a lossy network may fail a connection."""
 
-NO_NODE = "can run on no node"
 GIVEN_UP = "was abandoned"
 """The error text of a node that has abandoned an incomplete submission, after a minute."""
 NAMES_MAX = 3
@@ -191,8 +190,7 @@ class JobRunner:
         return view
 
     def history(self, name: str) -> JobHistory:
-        histories = self._work.arena.histories
-        history = histories.setdefault(f"job {name}", JobHistory())
+        history = self._work.arena.histories.setdefault(f"job {name}", JobHistory())
         assert isinstance(history, JobHistory)
         return history
 
@@ -231,15 +229,14 @@ class JobRunner:
 
     async def fetch(self, view: JobView) -> FinishedJob | None:
         """Read the records of all results, or return None if a result cannot be read."""
+        urls = tuple(url for (url,) in view.results)
         records = []
-        urls = []
-        for (url,) in view.results:
+        for url in urls:
             body = await self.blob(view.name, url)
             if body is None:
                 return None
-            urls.append(url)
             records.append(tuple(read_records(BytesIO(body))))
-        return FinishedJob(view, tuple(records), tuple(urls))
+        return FinishedJob(view, tuple(records), urls)
 
     async def blob(self, job: str, url: str) -> bytes | None:
         """Read one result of a ready job, retrying only if faults explain a failure."""
@@ -293,8 +290,7 @@ class JobRunner:
     def _is_on(self, machines: Sequence[str], url: str) -> bool:
         """Return True if any of the machines has an intact copy of the blob on disk."""
         cluster = self._work.arena.cluster
-        blob = blob_id(url)
-        return any(has_intact(cluster.node(name), blob) for name in machines)
+        return any(has_intact(cluster.node(name), blob_id(url)) for name in machines)
 
     # -- judging -----------------------------------------------------------------------------
 
@@ -345,7 +341,7 @@ class JobRunner:
             if program.fails.strip() not in f"{error.message} {error.traceback}":
                 detail = f"{view.name} failed with {error.message!r}, not {program.fails!r}"
                 self._work.wrong("J3 wrong cause", detail)
-        elif program.unable and NO_NODE in error.message:
+        elif program.unable and "can run on no node" in error.message:
             # Only faults can hide the other nodes, and a job that has begun waits for them.
             may_be_alone = bool(self._work.arena.cluster.faults) and not view.stages[0].done
             if program.unable != ALL and not may_be_alone:

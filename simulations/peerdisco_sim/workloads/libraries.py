@@ -3,7 +3,6 @@
 A map fails on a node that should have got no task. See `world/libraries.py` for the names.
 """
 
-import asyncio
 import dataclasses
 from collections.abc import Iterator, Mapping
 
@@ -18,8 +17,6 @@ from peerdisco_sim.workloads.programs import SampleProgram, count_words, word_co
 from peerdisco_sim.workloads.work import Work
 from peerdisco_sim.world.libraries import ALL, MISSING, OTHER
 
-DEFAULTS: Mapping[str, Value] = {"clients": 2, "jobs_max": 8, "pause_s": 1.5}
-
 
 def count_unless_on(text: str, params: str) -> Iterator[tuple[str, int]]:
     """Count words, but raise ImportError on the node that `params` names. This is the map."""
@@ -31,13 +28,10 @@ def count_unless_on(text: str, params: str) -> Iterator[tuple[str, int]]:
 class LibrariesWork(Work):
     """Runs jobs with unavailable libraries from several clients, until the fault phase ends."""
 
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("libraries", params, DEFAULTS)
+    defaults: Mapping[str, Value] = {"clients": 2, "jobs_max": 8, "pause_s": 1.5}
 
     async def work(self) -> None:
-        async with asyncio.TaskGroup() as group:
-            for user in range(self.number("clients")):
-                group.create_task(self._run_jobs(user))
+        await self.in_parallel("clients", self._run_jobs)
 
     async def _run_jobs(self, user: int) -> None:
         draws, client = self.draws(user), self.client()
@@ -55,11 +49,15 @@ class LibrariesWork(Work):
     def _program(self, draws: Stream) -> SampleProgram:
         where = ALL if draws.random() < 0.2 else draws.choice(self.arena.cluster.names)
         program = word_count(draws)
-        functions = {**program.functions, "map": count_unless_on, "params": where}
-        program = dataclasses.replace(program, functions=functions, unable=where)
+        program = dataclasses.replace(
+            program,
+            functions={**program.functions, "map": count_unless_on, "params": where},
+            unable=where,
+        )
         if draws.random() < 0.5:
             lock = f"{MISSING}{where}=={draws.randint(1, 2)}\n"
             return dataclasses.replace(program, environment=Environment(PYTHON, lock))
         names = MISSING + where, OTHER + ALL
-        libraries = tuple(Library(name, name, "1.0", Need.LOAD) for name in names)
-        return dataclasses.replace(program, libraries=libraries)
+        return dataclasses.replace(
+            program, libraries=tuple(Library(name, name, "1.0", Need.LOAD) for name in names)
+        )

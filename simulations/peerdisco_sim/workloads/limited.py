@@ -21,16 +21,12 @@ from peerdisco_sim.workloads.calls import Item
 from peerdisco_sim.workloads.items import ItemJob, ItemsWork
 from peerdisco_sim.workloads.provider import Provider, ask, draw_questions
 
-CONCURRENCIES = (0, 1, 3, 8, 40)
-RATES = (0.0, 0.0, 2.0, 10.0, 40.0)
 WORK_S = 6.0
 """The approximate maximum duration of all of a job's calls, not counting its slow calls."""
 ITEMS_MAX = 120
 CAP_CHANCE = 0.4
 REMEMBER_CHANCE = 0.75
 KILL_CHANCE = 0.2
-CAPPED = "has reached max_calls"
-RESULTS_LOST = "are lost, so their calls are repeated"
 
 
 class LimitedWork(ItemsWork):
@@ -38,8 +34,10 @@ class LimitedWork(ItemsWork):
 
     provider: Provider
 
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("limited", params, cap_chance=CAP_CHANCE)
+    defaults: Mapping[str, Value] = {**ItemsWork.defaults, "cap_chance": CAP_CHANCE}
+
+    def __init__(self, name: str, params: Mapping[str, Value]) -> None:
+        super().__init__(name, params)
         self._asked: dict[Client, list[Item]] = {}
         self._has_lost_results = False
 
@@ -61,7 +59,7 @@ class LimitedWork(ItemsWork):
     def judge(self, job: Job, view: JobView, *, is_capped: bool) -> None:
         """Check the calls of a job that has ended."""
         job.has_lost |= view.state is not JobState.READY and not is_capped
-        if any(RESULTS_LOST in str(entry) for entry in view.warnings):
+        if any("are lost, so their calls are repeated" in str(entry) for entry in view.warnings):
             self._has_lost_results = destroys_data(self.arena.recorder.events)
         self._check(job, is_capped=is_capped)
         self.marks["calls.capped"] += is_capped
@@ -94,8 +92,8 @@ class _LimitedJob(ItemJob):
 
     def __init__(self, work: LimitedWork, client: Client, draws: Stream, asked: list[Item]) -> None:
         super().__init__(work, client, draws)
-        concurrency = draws.choice(CONCURRENCIES)
-        rate = draws.choice(RATES)
+        concurrency = draws.choice((0, 1, 3, 8, 40))
+        rate = draws.choice((0.0, 0.0, 2.0, 10.0, 40.0))
         count = int(min(ITEMS_MAX, WORK_S * min(rate or ITEMS_MAX, 3 * (concurrency or 1))))
         old = draws.sample(asked, min(len(asked), draws.choice((0, count // 2, count))))
         new = draw_questions(draws, work.tokens, draws.randint(1, count), min(concurrency, 3))
@@ -135,7 +133,7 @@ class _LimitedJob(ItemJob):
         return provider.explains(job, item, result)
 
     def _judge_end(self, view: JobView) -> None:
-        is_capped = view.error is not None and CAPPED in view.error.message
+        is_capped = view.error is not None and "has reached max_calls" in view.error.message
         self._work.judge(self._work.provider.jobs[self.name], view, is_capped=is_capped)
         if is_capped:
             self.rules.ended(view.state, view.items, view.items_done)

@@ -28,8 +28,6 @@ from peerdisco_sim.workloads.holds import count_slowly
 from peerdisco_sim.workloads.schedules import REQUEST_S_MAX, add_schedule, call_api, observe_runs
 from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S, Work
 
-DEFAULTS: Mapping[str, Value] = {"period_s": 3, "outages": 0}
-"""`outages` is the number of times that the loss of fault tolerance must be reported."""
 NAME = "reported"
 PORT = 8000
 KILLED_SHARE = 0.5
@@ -45,8 +43,11 @@ _TOLERANCE = (Event.TOLERANCE_LOST, Event.TOLERANCE_RESTORED)
 class NotificationsWork(Work):
     """Sets the webhook, kills runs, and compares the messages with what has happened."""
 
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("notifications", params, DEFAULTS)
+    defaults: Mapping[str, Value] = {"period_s": 3, "outages": 0}
+    """`outages` is the number of times that the loss of fault tolerance must be reported."""
+
+    def __init__(self, name: str, params: Mapping[str, Value]) -> None:
+        super().__init__(name, params)
         self._phases: dict[str, JobPhase] = {}
         self._messages: dict[str, Notification] = {}
 

@@ -5,7 +5,6 @@ drained. A small cluster cannot spare a node: there, only a preview is requested
 """
 
 import math
-from collections import Counter
 from collections.abc import Mapping
 
 import msgspec
@@ -14,12 +13,6 @@ from peerdisco_common.rest.upkeep import LayoutAction, LayoutRequest
 from peerdisco_sim.run.client import Client, ClientError, Refused
 from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.workloads.work import API, Work
-
-DEFAULTS: Mapping[str, Value] = {"pause_s": 4.0, "nodes_min": 5}
-"""The default parameters.
-
-With five nodes, three can hold copies while one drains and one is down.
-"""
 
 RETRY_FOR_S = 10.0
 
@@ -39,9 +32,11 @@ MARKS = {
 class OperatorWork(Work):
     """Repeatedly drains a random storage node, removes it, and adds it again."""
 
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("operator", params, DEFAULTS)
-        self.marks: Counter[str] = Counter()
+    defaults: Mapping[str, Value] = {"pause_s": 4.0, "nodes_min": 5}
+    """The default parameters.
+
+    With five nodes, three can hold copies while one drains and one is down.
+    """
 
     async def work(self) -> None:
         """Drain, remove and add a node, then the next."""

@@ -6,7 +6,7 @@ final ones, and the records must be in order (J1). Some jobs are cached or resum
 """
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import replace
 from itertools import accumulate, pairwise, starmap
 from operator import attrgetter
@@ -23,7 +23,6 @@ from peerdisco.spec.running_task import RUNNING
 from peerdisco.spec.shuffle.contributions import INFERRED_TYPES
 from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.run.client import Client
-from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads.batch import BatchWork
 from peerdisco_sim.workloads.jobs import JobRunner
@@ -51,24 +50,21 @@ class _Params(NamedTuple):
     is_repeatable: bool
 
 
-def begin(interface: Any, params: tuple[int, int, bool]) -> _Params:
+def begin(_interface: Any, params: tuple[int, int, bool]) -> _Params:
     """Make a task's state."""
-    del interface
     return _Params(*params)
 
 
-def divide(interface: Any, state: _Params, label: int, texts: Iterable[str]) -> None:
+def divide(interface: Any, _state: _Params, _label: int, texts: Iterable[str]) -> None:
     """Cut the numbers of an input into small tasks."""
-    del state, label
     assert Task.unasked is not None
     for index, word in enumerate(word for text in texts for word in text.split()):
         interface.output(index // TASK_NUMBERS).add(int(word), 0)
         Task.unasked.counts[ROWS_DIVIDED] = index + 1
 
 
-def decode(interface: Any, state: _Params, label: int, pairs: Iterable[tuple[int, int]]) -> None:
+def decode(interface: Any, state: _Params, _label: int, pairs: Iterable[tuple[int, int]]) -> None:
     """Pass the numbers on, and publish their types."""
-    del label
     assert Task.unasked is not None
     for number, _ in pairs:
         interface.output(0).add(number, 0 if state.is_repeatable else Task.unasked.attempt)
@@ -76,9 +72,8 @@ def decode(interface: Any, state: _Params, label: int, pairs: Iterable[tuple[int
         computing().spend(WORK_S * (1 + number % 3))
 
 
-def model(interface: Any, state: _Params, label: int, pairs: Iterable[tuple[int, int]]) -> None:
+def model(interface: Any, state: _Params, _label: int, pairs: Iterable[tuple[int, int]]) -> None:
     """Pair each number with the largest known type, and publish that type in turn."""
-    del label
     largest = max(_list_types("decode"))
     note_use("decode", bytes([largest]))
     for number, _ in pairs:
@@ -89,9 +84,8 @@ def model(interface: Any, state: _Params, label: int, pairs: Iterable[tuple[int,
         computing().spend(WORK_S)
 
 
-def write(interface: Any, state: _Params, label: int, pairs: Iterable[tuple[int, int]]) -> None:
+def write(interface: Any, _state: _Params, _label: int, pairs: Iterable[tuple[int, int]]) -> None:
     """Add all types that the model has published."""
-    del state, label
     types = _list_types("model")
     note_use("model", types)
     for number, used in pairs:
@@ -138,8 +132,7 @@ class _Process:
     def __call__(self, interface: Any, state: _Params, label: int, records: Any) -> None:
         self._function(interface, state, label, records)
 
-    def peerdisco_warm_up(self, interface: Any) -> None:
-        del interface
+    def peerdisco_warm_up(self, _interface: Any) -> None:
         computing().spend(WORK_S)
 
 
@@ -147,9 +140,6 @@ class OverlapWork(BatchWork):
     """Runs pipelines whose stages overlap, while their types become known."""
 
     running_in: ClassVar[Arena]
-
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("overlap", params)
 
     async def one(self, client: Client, draws: Stream, job: str) -> None:
         OverlapWork.running_in = self.arena

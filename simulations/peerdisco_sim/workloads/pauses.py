@@ -7,7 +7,7 @@ the end, all are resumed.
 import asyncio
 from collections.abc import Mapping
 
-from peerdisco.node.node import Node
+from peerdisco.node.assembly import Node
 from peerdisco_sim.checkers.taps import before
 from peerdisco_sim.run.client import Client, ClientError, Refused
 from peerdisco_sim.run.schedule import Value
@@ -29,9 +29,8 @@ class PausedWork(BatchWork):
         """When each paused node was asked to pause."""
 
     async def work(self) -> None:
-        for name in self.arena.up:
-            if (node := self.arena.node(name)) is not None:
-                self._observe(name, node)
+        for name, node in self.arena.nodes(self.arena.up).items():
+            self._observe(name, node)
         self.arena.observe(self._observe)
         async with asyncio.TaskGroup() as group:
             group.create_task(self._operate())
@@ -83,4 +82,4 @@ class PausedWork(BatchWork):
                 detail = f"{slots} slots of {name}, paused for {self.now - since:.0f} s"
                 self.wrong("J9 paused node requests tasks", detail, name)
 
-        before(node.coordination.agent, "_heartbeat", requests)
+        before(node.coordination.agent._heartbeats, "_heartbeat", requests)

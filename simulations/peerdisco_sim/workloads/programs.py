@@ -84,16 +84,14 @@ class SampleProgram:
 # -- word count -----------------------------------------------------------------------------
 
 
-def count_words(text: str, params: object) -> Iterator[tuple[str, int]]:
+def count_words(text: str, _params: object) -> Iterator[tuple[str, int]]:
     """Yield `(word, 1)` for each word of a text. This is a map function."""
-    del params
     for word in text.split():
         yield word, 1
 
 
-def add_up(pairs: Iterator[tuple[str, int]], params: object) -> Iterator[tuple[str, int]]:
+def add_up(pairs: Iterator[tuple[str, int]], _params: object) -> Iterator[tuple[str, int]]:
     """Yield the sum of the values for each key. This is a reduce function."""
-    del params
     totals: dict[str, int] = {}
     for word, number in pairs:
         totals[word] = totals.get(word, 0) + number
@@ -115,17 +113,15 @@ def word_count(draws: Stream, inputs: int = 6) -> SampleProgram:
 # -- sort -----------------------------------------------------------------------------------
 
 
-def keyed(text: str, params: object) -> Iterator[tuple[str, str]]:
+def keyed(text: str, _params: object) -> Iterator[tuple[str, str]]:
     """Yield a key and a value for each line of a text. This is a map function."""
-    del params
     for line in text.splitlines():
         key, _, value = line.partition(" ")
         yield key, value
 
 
-def same(pairs: Iterator[tuple[str, str]], params: object) -> Iterator[tuple[str, str]]:
+def same(pairs: Iterator[tuple[str, str]], _params: object) -> Iterator[tuple[str, str]]:
     """Yield all pairs unchanged and in order. This is a reduce function."""
-    del params
     yield from pairs
 
 
@@ -149,19 +145,17 @@ def sort(draws: Stream, inputs: int = 5) -> SampleProgram:
 # -- join -----------------------------------------------------------------------------------
 
 
-def sides(text: str, params: object) -> Iterator[tuple[str, tuple[str, str]]]:
+def sides(text: str, _params: object) -> Iterator[tuple[str, tuple[str, str]]]:
     """Yield `(key, (side, value))` for each line of a join's input. This is a map function."""
-    del params
     for line in text.splitlines():
         side, key, value = line.split(" ")
         yield key, (side, value)
 
 
 def join(
-    pairs: Iterator[tuple[str, tuple[str, str]]], params: object
+    pairs: Iterator[tuple[str, tuple[str, str]]], _params: object
 ) -> Iterator[tuple[str, tuple[str, str]]]:
     """Yield each pair of left and right values with the same key. This is a reduce function."""
-    del params
     left: dict[str, list[str]] = {}
     right: dict[str, list[str]] = {}
     for key, (side, value) in pairs:
@@ -187,8 +181,7 @@ def inner_join(draws: Stream, inputs: int = 4) -> SampleProgram:
         for other_side, other_key, other in rows
         if other_side == "R" and other_key == key
     )
-    functions = {"map": sides, "reduce": join}
-    return SampleProgram(functions, texts, truth=Counter(truth))
+    return SampleProgram({"map": sides, "reduce": join}, texts, truth=Counter(truth))
 
 
 # -- PageRank -------------------------------------------------------------------------------
@@ -197,22 +190,20 @@ DAMPING = 85
 SCALE = 1_000_000
 
 
-def read_graph(text: str, params: object) -> Iterator[tuple[str, tuple[int, str]]]:
+def read_graph(text: str, _params: object) -> Iterator[tuple[str, tuple[int, str]]]:
     """Parse a graph, in which each line lists a page and its links.
 
     Each page starts with the same rank, which is divided among its links.
     """
-    del params
     for line in text.splitlines():
         page, _, links = line.partition(" ")
         yield from spread_rank((page, (SCALE, links)), None)
 
 
 def spread_rank(
-    entry: tuple[str, tuple[int, str]], params: object
+    entry: tuple[str, tuple[int, str]], _params: object
 ) -> Iterator[tuple[str, tuple[int, str]]]:
     """Divide a page's rank among its link targets, and pass its links on. This is a map."""
-    del params
     page, (rank, links) = entry
     yield page, (0, links)
     targets = links.split()
@@ -221,13 +212,12 @@ def spread_rank(
 
 
 def gather_rank(
-    pairs: Iterator[tuple[str, tuple[int, str]]], params: object
+    pairs: Iterator[tuple[str, tuple[int, str]]], _params: object
 ) -> Iterator[tuple[str, tuple[int, str]]]:
     """Yield each page's new rank.
 
     Ranks are integers, so the order of the additions does not affect the result.
     """
-    del params
     ranks: dict[str, int] = {}
     links: dict[str, str] = {}
     for page, (rank, out) in pairs:
@@ -268,9 +258,8 @@ def _ask_server() -> None:
         raise Throttled("too many requests")
 
 
-def read_words(interface: Any, state: object, label: int, texts: Iterator[str]) -> None:
+def read_words(interface: Any, _state: object, _label: int, texts: Iterator[str]) -> None:
     """Write each word to one of three partitions, and store the word count with `put`."""
-    del state, label
     _ask_server()
     words = [word for text in texts for word in text.split()]
     for word in words:
@@ -278,32 +267,28 @@ def read_words(interface: Any, state: object, label: int, texts: Iterator[str]) 
     put(f"words-{Task.taskid}", str(len(words)).encode())
 
 
-def double(interface: Any, state: object, label: int, pairs: Iterator[tuple[str, int]]) -> None:
+def double(interface: Any, _state: object, label: int, pairs: Iterator[tuple[str, int]]) -> None:
     """Double each count. This stage runs concurrently with the first stage."""
-    del state
     for word, number in pairs:
         interface.output(label).add(word, 2 * number)
 
 
-def total(interface: Any, state: object, label: int, pairs: Iterator[tuple[str, int]]) -> None:
+def total(interface: Any, _state: object, label: int, pairs: Iterator[tuple[str, int]]) -> None:
     """Sum the counts of each word in the task's input."""
-    del state
     _ask_server()
     for record in add_up(pairs, None):
         interface.output(label).add(*record)
 
 
-def no_totals(interface: Any, params: object) -> Counter[str]:
+def no_totals(_interface: Any, _params: object) -> Counter[str]:
     """Return the initial state of a summing task, which is an empty counter."""
-    del interface, params
     return Counter()
 
 
 def count_in(
-    interface: Any, totals: Counter[str], label: int, pairs: Iterator[tuple[str, int]]
+    _interface: Any, totals: Counter[str], _label: int, pairs: Iterator[tuple[str, int]]
 ) -> None:
     """Add the counts of one input to the task's totals, as soon as the input is available."""
-    del interface, label
     _ask_server()
     for word, number in pairs:
         totals[word] += number
@@ -356,9 +341,8 @@ def pipeline(draws: Stream, inputs: int = 6) -> SampleProgram:
     )
 
 
-def again(pair: tuple[str, int], params: object) -> Iterator[tuple[str, int]]:
+def again(pair: tuple[str, int], _params: object) -> Iterator[tuple[str, int]]:
     """Yield a record of another job unchanged. This is a map function."""
-    del params
     yield pair
 
 
@@ -378,30 +362,26 @@ def foreign(draws: Stream) -> SampleProgram:
 # -- users' own mistakes --------------------------------------------------------------------
 
 
-def raise_on_poison(text: str, params: object) -> Iterator[tuple[str, int]]:
+def raise_on_poison(text: str, _params: object) -> Iterator[tuple[str, int]]:
     """Count words, but raise ValueError at the word "poison". This is a faulty map."""
-    del params
     for word in text.split():
         if word == "poison":
             raise ValueError("cannot digest poison")
         yield word, 1
 
 
-def yield_rubbish(text: str, params: object) -> Iterator[Any]:
+def yield_rubbish(text: str, _params: object) -> Iterator[Any]:
     """Yield words instead of key-value pairs. This is a faulty map."""
-    del params
     yield from text.split()
 
 
-def stop_early(text: str, params: object) -> Iterator[tuple[str, int]]:
+def stop_early(_text: str, _params: object) -> Iterator[tuple[str, int]]:
     """Raise StopIteration, which must not silently end the input. This is a faulty map."""
-    del text, params
     raise StopIteration
 
 
-def reduce_badly(pairs: Iterator[tuple[str, int]], params: object) -> Iterator[tuple[str, int]]:
+def reduce_badly(pairs: Iterator[tuple[str, int]], _params: object) -> Iterator[tuple[str, int]]:
     """Read all pairs and then divide by zero. This is a faulty reduce."""
-    del params
     total = sum(number for _, number in pairs)
     yield "mean", total // (total - total)
 

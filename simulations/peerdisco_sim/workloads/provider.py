@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any
 from weakref import WeakKeyDictionary
 
@@ -9,7 +10,7 @@ from peerdisco.dataflow.values.item_results import Failure
 from peerdisco.spec.calls.call_limits import CallRequest
 from peerdisco_sim.rules.calls import Attempt, Call, CallRules, Job
 from peerdisco_sim.streams import Stream
-from peerdisco_sim.workloads.calls import BALLAST_BYTES, RAISES, RETURNS, Item
+from peerdisco_sim.workloads.calls import BALLAST_BYTES, RAISES, RETURNS, Item, change_some
 from peerdisco_sim.world.call_loop import CallLoop
 from peerdisco_sim.world.world import World
 
@@ -87,9 +88,8 @@ class Provider:
         return (type(error), error.args) == (ERRORS.get(item.fate), (item.token, item.fate))
 
 
-async def ask(token: str, seconds: float, fate: str, data: bytes) -> int:
+async def ask(token: str, seconds: float, fate: str, _data: bytes) -> int:
     """Call the provider for an item, and return the number of the call."""
-    del data
     loop = asyncio.get_running_loop()
     assert isinstance(loop, CallLoop)
     provider = _PROVIDERS[loop.world]
@@ -114,9 +114,7 @@ def draw_questions(draws: Stream, tokens: Iterator[str], count: int, slow_max: i
     mean_s = draws.choice(QUICK_S)
     items = [Item(next(tokens), draws.uniform(0, 2 * mean_s), RETURNS, b"") for _ in range(count)]
 
-    def change(times: int, **fields: Any) -> None:
-        for number in draws.choices(range(count), k=times):
-            items[number] = items[number]._replace(**fields)
+    change = partial(change_some, draws, items)
 
     change(draws.randint(0, slow_max), seconds=draws.choice(SLOW_S))
     change(draws.choice((0, 3)), fate=draws.choice((RAISES, FLAKY)))

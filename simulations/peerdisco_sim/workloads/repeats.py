@@ -4,7 +4,6 @@ Equal results are one blob with several owners. A purge on one node can therefor
 upload on another node, so that the replicas disagree about whether the blob is needed (rule V4).
 """
 
-import asyncio
 from collections.abc import Mapping
 
 from peerdisco_sim.run.schedule import Value
@@ -12,19 +11,14 @@ from peerdisco_sim.workloads.jobs import JobRunner
 from peerdisco_sim.workloads.programs import word_count
 from peerdisco_sim.workloads.work import Work
 
-DEFAULTS: Mapping[str, Value] = {"clients": 2, "pause_s": 0.5}
-
 
 class RepeatsWork(Work):
     """Runs the same word count from several clients, and purges all jobs but the last ones."""
 
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("repeats", params, DEFAULTS)
+    defaults: Mapping[str, Value] = {"clients": 2, "pause_s": 0.5}
 
     async def work(self) -> None:
-        async with asyncio.TaskGroup() as group:
-            for number in range(self.number("clients")):
-                group.create_task(self._repeat(number))
+        await self.in_parallel("clients", self._repeat)
 
     async def _repeat(self, number: int) -> None:
         runner = JobRunner(self, self.client())

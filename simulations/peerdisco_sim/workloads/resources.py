@@ -3,7 +3,6 @@
 `checkers/resources.py` judges what the nodes run. Here each job must end with the right result.
 """
 
-import asyncio
 import dataclasses
 from collections.abc import Iterator, Mapping
 
@@ -18,7 +17,6 @@ from peerdisco_sim.workloads.programs import SampleProgram, count_words, pipelin
 from peerdisco_sim.workloads.work import Work
 from peerdisco_sim.world.processes import computing
 
-DEFAULTS: Mapping[str, Value] = {"clients": 3, "jobs_max": 6, "pause_s": 1.5}
 GIGABYTE = 1 << 30
 MAP_REDUCE = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
 TIMEOUT_S = 15.0
@@ -54,29 +52,25 @@ def equipped_places(draws: Stream, count: int) -> tuple[Place, ...]:
 class ResourcesWork(Work):
     """Runs jobs with random resource needs from several clients, until the fault phase ends."""
 
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("resources", params, DEFAULTS)
+    defaults: Mapping[str, Value] = {"clients": 3, "jobs_max": 6, "pause_s": 1.5}
 
     async def work(self) -> None:
-        async with asyncio.TaskGroup() as group:
-            for user in range(self.number("clients")):
-                group.create_task(self._run_jobs(user))
+        await self.in_parallel("clients", self._run_jobs)
 
     async def _run_jobs(self, user: int) -> None:
         draws = self.draws(user)
-        client = self.client()
-        for number in range(self.number("jobs_max")):
-            await JobRunner(self, client).run(f"resources-{user}-{number}", self._program(draws))
-            await self.pause(draws, self.seconds("pause_s"))
-            if self.stopping:
-                return
+        runner = JobRunner(self, self.client())
+        await self.in_turn(
+            draws, lambda turn: runner.run(f"resources-{user}-{turn}", self._program(draws))
+        )
 
     def _program(self, draws: Stream) -> SampleProgram:
         program = pipeline(draws) if draws.random() < 0.5 else word_count(draws, 16)
         stages = tuple(self._asking(stage, draws) for stage in program.stages or MAP_REDUCE)
         if not program.stages and not stages[0].memory_bytes:  # so nodes have to end some tasks
-            functions = {**program.functions, "map": count_greedily}
-            program = dataclasses.replace(program, functions=functions)
+            program = dataclasses.replace(
+                program, functions={**program.functions, "map": count_greedily}
+            )
         backups = draws.choice((None, False, True))
         options = replace(program.options, timeout_s=TIMEOUT_S, backups=backups)
         return dataclasses.replace(program, stages=stages, options=options, temporary=False)

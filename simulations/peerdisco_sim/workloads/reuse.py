@@ -25,7 +25,6 @@ from peerdisco_sim.workloads.jobs import JobRunner
 from peerdisco_sim.workloads.programs import SampleProgram
 from peerdisco_sim.workloads.work import Work
 
-DEFAULTS: Mapping[str, Value] = {"jobs_max": 12, "pause_s": 0.7}
 POISON = "cannot digest this number"
 LABELS = (2, 5, 22)
 """The numbers of labels; with the largest, outputs are bundled instead of listed in the log."""
@@ -36,18 +35,16 @@ KILL_AFTER_S = 1.0
 NEW_SHAPE_SHARE, PURGE_SHARE = 0.15, 0.3
 
 
-def settings(interface: Any, params: Mapping[str, Any]) -> Mapping[str, Any]:
+def settings(_interface: Any, params: Mapping[str, Any]) -> Mapping[str, Any]:
     """Use the job's parameters as a task's state."""
-    del interface
     return params
 
 
-def spread(interface: Any, params: Mapping[str, Any], label: int, entries: Iterable[Any]) -> None:
+def spread(interface: Any, params: Mapping[str, Any], _label: int, entries: Iterable[Any]) -> None:
     """Write each number to a random partition.
 
     The first stage also pairs each number with the code version, and stores a sum with `put`.
     """
-    del label
     # Read privately, so that the worker does not see the dependence.
     assert Task.unasked is not None
     attempt = Task.unasked.attempt
@@ -127,8 +124,7 @@ class _Project:
 class ReuseWork(Work):
     """Runs pipelines with caching or resuming, while changing their inputs and code."""
 
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("reuse", params, DEFAULTS)
+    defaults: Mapping[str, Value] = {"jobs_max": 12, "pause_s": 0.7}
 
     async def work(self) -> None:
         draws, runner = self.draws(), JobRunner(self, self.client())

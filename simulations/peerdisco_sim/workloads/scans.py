@@ -59,9 +59,8 @@ class _State:
     scanned: int = 0
 
 
-def begin(interface: Any, params: tuple[int, str]) -> _State:
+def begin(_interface: Any, params: tuple[int, str]) -> _State:
     """Make a task's state."""
-    del interface
     return _State(*params)
 
 
@@ -75,12 +74,11 @@ def _stage() -> str:
     return Task.unasked.stage
 
 
-def pass_on(interface: Any, state: _State, label: int, entries: Iterable[Any]) -> None:
+def pass_on(interface: Any, state: _State, _label: int, entries: Iterable[Any]) -> None:
     """Pass on the numbers from a scanned input or from an earlier stage.
 
     About half of them go to partition 0, and the others to random partitions.
     """
-    del label
     name, (share, shares) = Task.input_name(), interface.share
     pairs = [pair for pair in entries if name or pair[0] % shares == share]
     if name:
@@ -103,12 +101,11 @@ def _value(name: str, is_found: bool, first_numbers: int) -> int:
     return (1 + is_found) * (1 if name == "a" else first_numbers)
 
 
-def end(interface: Any, state: _State) -> None:
+def end(_interface: Any, state: _State) -> None:
     """Publish sizes (contributions) on which the job's run-time decisions are based.
 
     One size differs from attempt to attempt. The first stage also publishes a size that does not.
     """
-    del interface
     if _stage() == state.poisoned:
         raise ValueError(POISON)
     contribute(_stage(), random.Random(_attempt()).randrange(DRAWN_MAX), b"")
@@ -180,8 +177,8 @@ class _Query:
 class ScansWork(BatchWork):
     """Runs pipelines that scan named inputs, and changes an input before each run."""
 
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("scans", params)
+    def __init__(self, name: str, params: Mapping[str, Value]) -> None:
+        super().__init__(name, params)
         self._query: _Query | None = None
 
     async def one(self, client: Client, draws: Stream, job: str) -> None:
@@ -195,8 +192,9 @@ class ScansWork(BatchWork):
         program = query.program(is_cached=draws.random() < 0.4)
         if runner.taken:
             cached = program.reuse or Reuse()
-            reuse = Reuse(cached.recipes, cached.cache_s, runner.taken[-1], len(LISTED))
-            program = replace(program, reuse=reuse)
+            program = replace(
+                program, reuse=Reuse(cached.recipes, cached.cache_s, runner.taken[-1], len(LISTED))
+            )
         finished = await runner.run(job, program)
         if finished is not None and dict(finished.view.counters) != query.counts:
             self.wrong("J1 wrong counters", f"{job}: {finished.view.counters} for {query.counts}")

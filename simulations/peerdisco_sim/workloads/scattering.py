@@ -27,12 +27,11 @@ exempt: their many retries would make the pauses outlast the fault phase.
 """
 
 
-def scatter(interface: Any, labels: int, label: int, entries: Iterable[Any]) -> None:
+def scatter(interface: Any, labels: int, _label: int, entries: Iterable[Any]) -> None:
     """Write each input number to a random partition.
 
     All attempts with an even number choose the same partitions.
     """
-    del label
     if Task.attempt % FLAKY == 0 and labels < WIDE_LABELS:
         raise ConnectionResetError("the server has restarted")
     seed = Task.attempt % 2 * Task.attempt
@@ -41,21 +40,18 @@ def scatter(interface: Any, labels: int, label: int, entries: Iterable[Any]) -> 
             interface.output(random.Random(f"{seed} {number}").randrange(labels)).add(number, 1)
 
 
-def label_count(interface: Any, params: int) -> int:
+def label_count(_interface: Any, params: int) -> int:
     """Return the job's parameter, the number of partitions, as a task's initial state."""
-    del interface
     return params
 
 
 class _Lines:
     """An output stream with a line for each key."""
 
-    def __init__(self, stream: BinaryIO, label: int, url: str) -> None:
-        del label, url
+    def __init__(self, stream: BinaryIO, _label: int, _url: str) -> None:
         self._stream = stream
 
-    def add(self, key: int, value: int) -> None:
-        del value
+    def add(self, key: int, _value: int) -> None:
         self._stream.write(b"%d\n" % key)
 
     def close(self) -> None:

@@ -13,10 +13,10 @@ from dataclasses import dataclass
 
 from peerdisco.jobpack import PYTHON, build
 from peerdisco.messages import WIRE, JobSpec, RunInfo
+from peerdisco.node.assembly import Node
 from peerdisco.node.coordination.replica import JobReplica
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.state import JobState
-from peerdisco.node.node import Node
 from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
 from peerdisco_common.rest.messages import Append
 from peerdisco_common.rest.schedules import NewSchedule
@@ -27,7 +27,6 @@ from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.workloads.programs import count_words
 from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S, Work
 
-DEFAULTS: Mapping[str, Value] = {"period_s": 4, "pause_s": 4.0}
 TAG = "sim:watched"
 BY_CLOCK = "clock"
 BY_TAG = "tag"
@@ -45,8 +44,10 @@ class _Run:
 class SchedulesWork(Work):
     """Adds the schedules, changes the tag, and checks each run that the cluster accepts."""
 
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("schedules", params, DEFAULTS)
+    defaults: Mapping[str, Value] = {"period_s": 4, "pause_s": 4.0}
+
+    def __init__(self, name: str, params: Mapping[str, Value]) -> None:
+        super().__init__(name, params)
         self._runs: dict[str, dict[str, _Run]] = {BY_CLOCK: {}, BY_TAG: {}}
         self._changes = 0
 
@@ -131,9 +132,8 @@ def observe_runs(arena: Arena, note: Callable[[JobState], None]) -> None:
         taps.before(node.groups, "_admit", admitted)
 
     arena.observe(observe)
-    for name in arena.up:
-        if (node := arena.node(name)) is not None:
-            observe(name, node)
+    for name, node in arena.nodes(arena.up).items():
+        observe(name, node)
 
 
 async def add_schedule(

@@ -16,7 +16,6 @@ from peerdisco_sim.workloads.programs import SampleProgram, add_up, count_words,
 from peerdisco_sim.workloads.work import Work
 from peerdisco_sim.world.processes import computing
 
-DEFAULTS: Mapping[str, Value] = {"clients": 6, "queries_max": 40, "batch_tasks": 400}
 BATCH_TASK_S = 2.0
 QUERY_TASK_S = 0.5
 STALL_S_MAX = 15.0
@@ -40,8 +39,7 @@ def count_for_query(text: str, params: object) -> Iterator[tuple[str, int]]:
 class SharingWork(Work):
     """Runs one long job, and small queries from several clients, until the fault phase ends."""
 
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("sharing", params, DEFAULTS)
+    defaults: Mapping[str, Value] = {"clients": 6, "queries_max": 40, "batch_tasks": 400}
 
     async def work(self) -> None:
         runner = JobRunner(self, self.client())

@@ -5,8 +5,6 @@ client's session and number, so that repeating one after an unknown outcome must
 Occasionally an append has so many entries that the head of the tag has to be compacted.
 """
 
-import asyncio
-from collections import Counter
 from collections.abc import Mapping
 
 from peerdisco_common.rest.messages import Append as AppendBody
@@ -23,13 +21,11 @@ from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S, Work
 
-DEFAULTS: Mapping[str, Value] = {"clients": 4, "lists": 2, "mixed": 2, "pause_s": 0.3}
 RETRY_FOR_S = 8.0
 SESSION_OPERATIONS = 40
 """After this many operations a client starts a new session, as a restarted program does."""
 
 BIG_CHANCE = 0.02
-BIG_ENTRIES = (60, 130, 300)
 MIXED_OPERATIONS_MAX = 250
 """The limit on operations on a mixed tag; more make the linearizability search too slow."""
 
@@ -37,22 +33,19 @@ MIXED_OPERATIONS_MAX = 250
 class TagsWork(Work):
     """Runs concurrent tag operations, and records their histories for the tag checker."""
 
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("tags", params, DEFAULTS)
+    defaults: Mapping[str, Value] = {"clients": 4, "lists": 2, "mixed": 2, "pause_s": 0.3}
+
+    def __init__(self, name: str, params: Mapping[str, Value]) -> None:
+        super().__init__(name, params)
         self._lists: dict[str, AppendHistory] = {}
         self._mixed: dict[str, TagHistory] = {}
-        self.marks: Counter[str] = Counter()
 
     async def work(self) -> None:
         """Run all clients, then read and list the append-only tags after the recovery."""
-        for number in range(self.number("lists")):
-            self._lists[f"sim:list{number}"] = AppendHistory()
-        for number in range(self.number("mixed")):
-            self._mixed[f"sim:mixed{number}"] = TagHistory()
+        self._lists.update({f"sim:list{n}": AppendHistory() for n in range(self.number("lists"))})
+        self._mixed.update({f"sim:mixed{n}": TagHistory() for n in range(self.number("mixed"))})
         self.arena.histories.update({**self._lists, **self._mixed})
-        async with asyncio.TaskGroup() as group:
-            for number in range(self.number("clients")):
-                group.create_task(_TagClient(self, number).run())
+        await self.in_parallel("clients", lambda number: _TagClient(self, number).run())
         await self.recovered()
         await self._read_all()
 
@@ -60,8 +53,7 @@ class TagsWork(Work):
         client = self.client()
         for name, history in self._lists.items():
             if any(append.end != NEVER for append in history.appends):
-                values = await self._final(client, name)
-                history.final = values
+                history.final = await self._final(client, name)
             elif not history.appends:
                 history.final = ()
         await self._list_all(client)
@@ -130,7 +122,7 @@ class _TagClient:
             await self._read(name, history)
 
     async def _append(self, name: str, history: AppendHistory) -> None:
-        count = self._draws.choice(BIG_ENTRIES) if self._draws.random() < BIG_CHANCE else 1
+        count = self._draws.choice((60, 130, 300)) if self._draws.random() < BIG_CHANCE else 1
         values = tuple(self._value() for _ in range(count))
         call = self._work.now
         place = len(history.appends)

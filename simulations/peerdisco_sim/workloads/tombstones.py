@@ -20,7 +20,6 @@ from peerdisco_sim.workloads.jobs import JobRunner
 from peerdisco_sim.workloads.tags import RETRY_FOR_S, entries_of, values_of
 from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S, Work
 
-DEFAULTS: Mapping[str, Value] = {"clients": 3, "tags": 16, "pause_s": 0.6, "jobs_max": 5}
 SHORT_TOMBSTONES: Mapping[str, Value] = {
     "storage.tombstone_s": 2.0,
     "layout.dead_after_s": 8.0,
@@ -36,8 +35,10 @@ WRITE_TIMEOUT_S = 4.0
 class TombstonesWork(Work):
     """Deletes and recreates tags, purges jobs, and checks that nothing deleted returns."""
 
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("tombstones", params, DEFAULTS)
+    defaults: Mapping[str, Value] = {"clients": 3, "tags": 16, "pause_s": 0.6, "jobs_max": 5}
+
+    def __init__(self, name: str, params: Mapping[str, Value]) -> None:
+        super().__init__(name, params)
         self._tags: dict[str, Lifetimes] = {}
         self._purged: list[str] = []
 

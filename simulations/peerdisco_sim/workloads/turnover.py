@@ -35,8 +35,8 @@ KEPT, AGAIN = 0.3, 0.6
 class TurnoverWork(BlobsWork):
     """Uploads blobs of which many become garbage, and checks that tagged blobs survive."""
 
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__(params, name="turnover")
+    def __init__(self, name: str, params: Mapping[str, Value]) -> None:
+        super().__init__(name, params)
         self._short_lived: list[str] = []
 
     def lasting(self) -> list[str]:

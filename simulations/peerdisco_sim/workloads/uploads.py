@@ -21,8 +21,7 @@ TIMEOUT_S = 120.0
 class UploadsWork(Work):
     """Uploads several batches at once through one node, as `DDFS.push` does, and never retries."""
 
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("uploads", params, {"files": 17, "size": 60_000})
+    defaults: Mapping[str, Value] = {"files": 17, "size": 60_000}
 
     async def work(self) -> None:
         await asyncio.sleep(START_S)

@@ -7,7 +7,6 @@ each version that the history calls readable must have these entries, and their 
 (B10).
 """
 
-import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
 
@@ -20,7 +19,6 @@ from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads.tags import RETRY_FOR_S
 from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S, Work
 
-DEFAULTS: Mapping[str, Value] = {"tags": 3, "pause_s": 1.5}
 CHANGES = ("append", "append", "replace", "replace", "replace", "delete", "revert")
 PADDING = "raw://" + "x" * 4000
 """A second URL in each entry, so long that a few versions fill a page of the log."""
@@ -31,14 +29,11 @@ type Entries = tuple[tuple[str, ...], ...]
 class VersionsWork(Work):
     """Changes tags at random, and checks that their retained versions stay readable."""
 
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("versions", params, DEFAULTS)
+    defaults: Mapping[str, Value] = {"tags": 3, "pause_s": 1.5}
 
     async def work(self) -> None:
         """Change and check all tags."""
-        async with asyncio.TaskGroup() as group:
-            for number in range(self.number("tags")):
-                group.create_task(self._use_tag(number))
+        await self.in_parallel("tags", self._use_tag)
 
     async def _use_tag(self, number: int) -> None:
         client = self.client()

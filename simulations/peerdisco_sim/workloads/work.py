@@ -1,7 +1,8 @@
 """The base class of workloads, with clients, pacing and the reporting of violations."""
 
 import asyncio
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 
 from peerdisco_sim.run.arena import Arena, Phase
 from peerdisco_sim.run.client import Client, ClientError
@@ -22,29 +23,22 @@ class Work:
         name: The key in `WORKLOADS`.
 
     Attributes:
+        defaults: The parameters that the workload accepts, with their default values.
+        arena: The shared state of the simulated run. It exists once `run` has started.
         operations: How many client operations were completed.
+        marks: How often each rare branch was reached; see `checkers/marks.py`.
         params: All parameters, including defaults.
     """
 
-    def __init__(
-        self, name: str, params: Mapping[str, Value], defaults: Mapping[str, Value]
-    ) -> None:
-        check_params(name, params, defaults)
+    defaults: Mapping[str, Value] = {}
+
+    def __init__(self, name: str, params: Mapping[str, Value]) -> None:
+        check_params(name, params, self.defaults)
         self.name = name
         self.operations = 0
         self.done = False
-        self.params: Mapping[str, Value] = {**defaults, **params}
-        self._arena: Arena | None = None
-        self._clients: list[Client] = []
-
-    @property
-    def arena(self) -> Arena:
-        """The shared state (`Arena`) of the current simulated run.
-
-        It is available only after `run` has started.
-        """
-        assert self._arena is not None
-        return self._arena
+        self.params: Mapping[str, Value] = {**self.defaults, **params}
+        self.marks: Counter[str] = Counter()
 
     def number(self, key: str) -> int:
         return int(self.params[key])
@@ -53,7 +47,7 @@ class Work:
         return float(self.params[key])
 
     async def run(self, arena: Arena) -> None:
-        self._arena = arena
+        self.arena = arena
         await self.work()
         self.done = True
 
@@ -72,9 +66,7 @@ class Work:
         """Create another REST client on this workload's machine."""
         machine = self.arena.world.current
         assert machine is not None
-        client = Client(self.arena, machine)
-        self._clients.append(client)
-        return client
+        return Client(self.arena, machine)
 
     def draws(self, *names: object) -> Stream:
         """Return a new random number generator, seeded by the run, the workload and `names`."""
@@ -93,6 +85,22 @@ class Work:
         end = self.now + min(draws.expovariate(1.0 / mean_s), 10.0 * mean_s)
         while not self.stopping and (left := end - self.now) > 0.001:  # noqa: ASYNC110 - virtual time
             await asyncio.sleep(min(left, 0.25))
+
+    async def in_parallel(
+        self, key: str, work: Callable[[int], Coroutine[None, None, None]]
+    ) -> None:
+        """Run `work(0)`, `work(1)` and so on concurrently. The parameter `key` says how many."""
+        async with asyncio.TaskGroup() as group:
+            for number in range(self.number(key)):
+                group.create_task(work(number))
+
+    async def in_turn(self, draws: Stream, run_job: Callable[[int], Awaitable[object]]) -> None:
+        """Run up to `jobs_max` numbered jobs with pauses, until the workload must stop."""
+        for number in range(self.number("jobs_max")):
+            await run_job(number)
+            await self.pause(draws, self.seconds("pause_s"))
+            if self.stopping:
+                return
 
     async def recovered(self) -> None:
         """Wait for the recovery phase, in which all requests must eventually succeed."""

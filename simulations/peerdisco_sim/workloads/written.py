@@ -45,8 +45,8 @@ async def read_tag(client: Client, name: str) -> TagView | None:
 class WrittenWork(BatchWork):
     """Runs jobs with the same `output`, and kills and purges some."""
 
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("written", params)
+    def __init__(self, name: str, params: Mapping[str, Value]) -> None:
+        super().__init__(name, params)
         self._version: int | None = 0
         """The version of the tag after the last job; None if it is not known."""
 

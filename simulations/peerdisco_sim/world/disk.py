@@ -30,7 +30,6 @@ type Step = tuple[str, str, int]
 type Steps[T] = Generator[Step, None, T]
 """A disk call as a generator that yields each step. A failing step's OSError is thrown into it."""
 
-_TEMPORARY_SUFFIX = ".new"
 _STEP_S = 30e-6
 _BYTE_S = 1 / 500e6
 _SYNC_S_MIN = 0.5e-3
@@ -150,7 +149,7 @@ class SimDisk:
     # -- calls of several steps --------------------------------------------------------------
 
     def _write(self, path: str, data: bytes) -> Steps[None]:
-        temporary = path + _TEMPORARY_SUFFIX
+        temporary = path + ".new"
         yield "create", temporary, 0
         inode = self.files.create(temporary)
         yield from self.append(inode, temporary, data, is_metadata=True)

@@ -42,13 +42,12 @@ class SimForeignTask(Task):
         self._given: list[LocalInput] = []
 
     def run(self) -> Generator[None, None, list[Segment]]:
-        assignment = self._assignment
         segments = list[Segment]()
 
         def take(output: ForeignOutput) -> None:
             segments.append(Segment(output.label, output.location, output.size, 0, opaque=True))
 
-        facts = {"stage": assignment.stage_name}
+        facts = {"stage": self._assignment.stage_name}
         inputs = WorkerInputs()
         self._give(inputs)
         conversation = Conversation(facts, inputs, print, take)

@@ -46,5 +46,11 @@ def portable_response(frame: bytes) -> bytes:
     response = decode_response(frame) if path_in(frame) else None
     if not isinstance(response, Completed) or not isinstance(failed := response.outcome, Failed):
         return frame
-    error = replace(failed.error, traceback=portable(failed.error.traceback))
-    return encode(replace(response, outcome=replace(failed, error=error)))
+    return encode(
+        replace(
+            response,
+            outcome=replace(
+                failed, error=replace(failed.error, traceback=portable(failed.error.traceback))
+            ),
+        )
+    )

@@ -128,15 +128,11 @@ class SimStore:
         self._file = file
         self._pending: list[WriteBatch] = []
         self._in_flight: list[WriteBatch] = []
-        self._failure: OSError | None = None
+        self.failure: OSError | None = None
         self._idle: asyncio.Future[None] | None = None
         """The future that `close` awaits until no commit is in flight."""
         self.is_closed = False
         self.batches = 0
-
-    @property
-    def failure(self) -> OSError | None:
-        return self._failure
 
     def get(self, key: bytes) -> bytes | None:
         self._check_readable()
@@ -149,9 +145,9 @@ class SimStore:
         return self._file.scan(start, end, limit, reverse)
 
     async def commit(self, writes: Sequence[Write]) -> None:
-        if self._failure is not None:
+        if self.failure is not None:
             self._file.disk.count_error()
-            raise OSError(errno.EIO, f"refused after an earlier failure: {self._failure}")
+            raise OSError(errno.EIO, f"refused after an earlier failure: {self.failure}")
         if self.is_closed:
             raise OSError(errno.EBADF, f"{self._file.name}: the store is closed")
         if len(self._pending) >= _PENDING_BATCHES_MAX:
@@ -217,12 +213,12 @@ class SimStore:
         if not disk.faults.read_error or disk.world.current is None:
             return
         failure = OSError(disk.error("read"), os.strerror(disk.faults.read_error), self._file.name)
-        self._failure = self._failure or failure
+        self.failure = self.failure or failure
         raise failure
 
     def _poison(self, failure: OSError) -> None:
         """Fail the current commit and all later ones, since the disk's state is unknown."""
-        self._failure = failure
+        self.failure = failure
         batches = self._in_flight + self._pending
         self._in_flight = []
         self._pending = []

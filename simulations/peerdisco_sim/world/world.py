@@ -136,10 +136,9 @@ class World:
         Raises TimeoutError after `timeout` virtual seconds, and Deadlock if no event is left that
         could complete the future. Raises AssertionError if a recorded failure stops the run first.
         """
-        deadline = self.now + timeout
         if not future.done():
             future.add_done_callback(self._halt_for)
-            self._run(deadline)
+            self._run(self.now + timeout)
             future.remove_done_callback(self._halt_for)
         if future.done():
             return future.result()

@@ -18,7 +18,7 @@ from peerdisco.dataset.writes import forgotten_mode, reloading
 from peerdisco.functions import parquet_reader
 from peerdisco.spec.writing.output_guards import find_last_write
 from peerdisco_common.rest.messages import TagEvent
-from peerdisco_dht.tags.head import Event
+from peerdisco_dht.tags.messages import Event
 
 JANUARY = Interval(*(datetime(2026, month, 1, tzinfo=UTC) for month in (1, 2))).contains("created")
 BY_DAY = {"partition_by": "day"}

@@ -43,12 +43,12 @@ def test_programs_use_the_local_token_without_configuration(home, monkeypatch):
     monkeypatch.setattr(SocketOwners, "from_own_user", lambda *_: False)
 
     def use(node):
-        cluster = Cluster(Session(Target((node.http_address,))))
+        cluster = Cluster(Session(Target((node.invitations.http_address,))))
         assert ["embedded"] == [member.name for member in cluster.members()]
         cluster.session.close()
         monkeypatch.setenv("HOME", str(home / "another"))
         with pytest.raises(Refused, match="--trust-local-users"):
-            Cluster(Session(Target((node.http_address,)))).members()
+            Cluster(Session(Target((node.invitations.http_address,)))).members()
 
     with host_machine(home / "node", durable=False) as machine:
         asyncio.run(

@@ -51,7 +51,6 @@ ISOLATING_HEADERS = {
 }
 """Headers of every response, which hide it from other sites even in older browsers."""
 PROBE_PATH = "/healthz"
-_SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 _DISCO_PATH = re.compile(r"(/proxy/[^/]+/[A-Z]+)?/(ddfs|disco)/")
 _PROGRAM = re.compile(
     r"(PycURL|curl|Python-urllib|python-requests|Wget|Go-http-client|haskell-HTTP|Java)/|Go .*http"
@@ -294,7 +293,7 @@ class Guard:
             raise Forbidden("cross-site requests are not allowed")
 
     def _check_write(self, request: web.Request) -> None:
-        if request.method in _SAFE_METHODS or WRITE_HEADER in request.headers:
+        if request.method in ("GET", "HEAD", "OPTIONS") or WRITE_HEADER in request.headers:
             return
         if is_disco_path(request.path) and _is_from_disco(request):
             return

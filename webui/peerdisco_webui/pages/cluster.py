@@ -65,16 +65,14 @@ class ClusterPages:
             **history,
         )
 
-    async def events(self, request: web.Request) -> Page:
+    async def events(self, _request: web.Request) -> Page:
         """Show all cluster events that this node knows of."""
-        del request
         return Page("cluster_events.html", events=self._views.activity.events())
 
     async def node(self, request: web.Request) -> Page:
         """Show a node's current activity, charts, log and events."""
         activity = self._views.activity
-        name = request.match_info["name"]
-        member = activity.find(name)
+        member = activity.find(request.match_info["name"])
 
         async def read_log() -> NodeLog | str | None:
             # The log may quote any user's jobs, so read-only sessions must not see it.

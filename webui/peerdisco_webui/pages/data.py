@@ -3,9 +3,9 @@
 import asyncio
 import re
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 
+import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
@@ -54,8 +54,7 @@ RECOUNT_SOON_S = 5.0
 _PREFIX = re.compile(r"[A-Za-z0-9_@:\-]{0,511}")
 
 
-@dataclass(frozen=True, slots=True)
-class _Tag:
+class _Tag(msgspec.Struct, frozen=True):
     """The data that the page of a tag shows. For a deleted tag, only `history` is set."""
 
     history: TagHistory | None

@@ -3,12 +3,13 @@
 import asyncio
 import hashlib
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
-from dataclasses import dataclass, field
 from functools import partial
 from typing import cast
 
+import msgspec
 from aiohttp import hdrs, web
 
+from peerdisco_common.background import loop_time
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.fault_tolerance import summarize
 from peerdisco_common.rest.errors import ApiError, NotFound
@@ -74,22 +75,20 @@ Rendered pages are shared between requests that agree in these two.
 """
 
 
-@dataclass(slots=True)
-class _SharedPage:
+class _SharedPage(msgspec.Struct):
     """The cached HTML of one page, shared by the browser tabs that refresh it at the same time."""
 
-    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    lock: asyncio.Lock = msgspec.field(default_factory=asyncio.Lock)
     html: bytes = b""
     until: float = 0.0
     clock_free_page: Page | None = None
     rendered_at: float = 0.0
 
 
-@dataclass(slots=True)
-class _SharedRead:
+class _SharedRead(msgspec.Struct):
     """The cached result of a read, shared by the pages that refresh at the same time."""
 
-    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    lock: asyncio.Lock = msgspec.field(default_factory=asyncio.Lock)
     value: object = None
     until: float = 0.0
 
@@ -177,17 +176,16 @@ class Frame:
     async def _render_refresh(self, handler: PageHandler, request: web.Request) -> bytes:
         """Return the HTML for an automatic refresh, reusing a recent rendering if possible."""
         shared = self._pages.setdefault((str(request.url), access_of(request)), _SharedPage())
-        now = asyncio.get_running_loop().time
         async with shared.lock:
-            if now() >= shared.until:
+            if loop_time() >= shared.until:
                 page = await handler(request)
                 last = shared.clock_free_page
                 is_same = last and (last.template, last.values) == (page.template, page.values)
-                if not is_same or now() >= shared.rendered_at + CLOCK_FREE_S:
+                if not is_same or loop_time() >= shared.rendered_at + CLOCK_FREE_S:
                     shared.html = await self._render_in_layout(request, page)
-                    shared.rendered_at = now()
+                    shared.rendered_at = loop_time()
                     shared.clock_free_page = page if page.is_clock_free else None
-                shared.until = now() + SHARED_S
+                shared.until = loop_time() + SHARED_S
             return shared.html
 
     async def read_shared[T](
@@ -198,11 +196,10 @@ class Frame:
             self._reads.pop((read, key), None)  # no later refresh may show something older
             return await read(key)
         shared = self._reads.setdefault((read, key), _SharedRead())
-        now = asyncio.get_running_loop().time
         async with shared.lock:
-            if now() >= shared.until:
+            if loop_time() >= shared.until:
                 shared.value = await read(key)
-                shared.until = now() + SHARED_S
+                shared.until = loop_time() + SHARED_S
             return cast("T", shared.value)
 
     def get_cluster_snapshot(
@@ -215,7 +212,7 @@ class Frame:
         """
         if _SNAPSHOT in request:
             return request[_SNAPSHOT]
-        now = asyncio.get_running_loop().time()
+        now = loop_time()
         cached = self._snapshot
         is_expired = now >= self._snapshot_expires_at
         if cached is None or is_expired or REFRESH_HEADER not in request.headers:
@@ -266,8 +263,7 @@ class Frame:
             headers["Cache-Control"] = "public, max-age=31536000, immutable"
         return web.Response(body=file.content, content_type=file.content_type, headers=headers)
 
-    async def _serve_favicon(self, request: web.Request) -> web.Response:
-        del request
+    async def _serve_favicon(self, _request: web.Request) -> web.Response:
         icon = self._assets.static["icon.svg"]
         return web.Response(body=icon.content, content_type=icon.content_type, headers=PAGE_HEADERS)
 

@@ -137,8 +137,9 @@ class JobPages:
             return {"run": await load_run(self._views, job.name)}
         results = await self._load_preview(request, job)
         if results and len(results.preview.rows) > OVERVIEW_ROWS_MAX:
-            rows = results.preview.rows[:OVERVIEW_ROWS_MAX]
-            brief = replace(results.preview, rows=rows, has_more=True)
+            brief = replace(
+                results.preview, rows=results.preview.rows[:OVERVIEW_ROWS_MAX], has_more=True
+            )
             results = results._replace(preview=brief)
         return {
             "results": results,

@@ -58,9 +58,8 @@ class SettingsPages:
             internal=[option for option in unchanged if option.name.startswith("set.")],
         )
 
-    async def retention(self, request: web.Request) -> Page:
+    async def retention(self, _request: web.Request) -> Page:
         """Show the form for changing how long finished jobs are kept."""
-        del request
         return Page("retention.html", retention=await self._views.space.retention())
 
     async def _load_tokens(self, request: web.Request) -> TokenPage | None:

@@ -97,12 +97,11 @@ class ActivityApi:
         return json_response(ClusterEvents(events=tuple(events[:limit])))
 
     @Operation("get_agreement", "GET /api/v1/cluster/agreement", Access.READ, returns=Agreement)
-    async def _handle_agreement(self, request: web.Request) -> web.Response:
+    async def _handle_agreement(self, _request: web.Request) -> web.Response:
         """Compare this node's view of the cluster with the views of three other nodes.
 
         A difference is reported as `undecided` until requests have observed it for 15 seconds.
         """
-        del request
         return json_response(await self.agreement(WAIT_S))
 
     async def node(self, member: MemberView, wait_s: float) -> NodeView:

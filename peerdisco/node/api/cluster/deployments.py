@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from peerdisco.config import NodeConfig
 from peerdisco.machine import DeployRun, Machine
 from peerdisco.node.access.client_access import ClientAccess
-from peerdisco.node.api.cluster.tokens import Issuer
+from peerdisco.node.access.invitations import Invitations
 from peerdisco.security.host_names import BadHost, allowed, parse_host, parse_patterns
 from peerdisco_common.rest.deployments import (
     Deployment,
@@ -52,7 +52,7 @@ class DeploymentsApi:
     """
 
     def __init__(
-        self, machine: Machine, config: NodeConfig, access: ClientAccess, issuer: Issuer
+        self, machine: Machine, config: NodeConfig, access: ClientAccess, issuer: Invitations
     ) -> None:
         self._machine = machine
         self._config = config
@@ -62,13 +62,12 @@ class DeploymentsApi:
         self._runs: dict[str, DeployRun] = {}
 
     @Operation("list_deployments", "GET /api/v1/deployments", Access.ADMIN, returns=DeploymentList)
-    async def _handle_list(self, request: web.Request) -> web.Response:
+    async def _handle_list(self, _request: web.Request) -> web.Response:
         """List this node's last 32 deployments over SSH.
 
         `available` shows whether the node can add machines, `patterns` lists the permitted hosts,
         and `setup` explains how to enable the feature.
         """
-        del request
         return json_response(self.deployments())
 
     @Operation(

@@ -16,7 +16,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from peerdisco.config import NodeConfig
 from peerdisco.machine import Machine
 from peerdisco.node.access.client_access import ClientAccess
-from peerdisco.node.api.cluster.tokens import Issuer, TokensApi
+from peerdisco.node.access.invitations import Invitations
+from peerdisco.node.api.cluster.tokens import TokensApi
 from peerdisco.node.joining.identity import Identity
 from peerdisco.node.joining.joining import JOIN_PURPOSE
 from peerdisco.security.secrets import browser_key
@@ -50,7 +51,7 @@ class InstallerApi:
         config: NodeConfig,
         identity: Identity,
         access: ClientAccess,
-        issuer: Issuer,
+        issuer: Invitations,
         tokens: TokensApi,
     ) -> None:
         self._machine = machine
@@ -59,7 +60,6 @@ class InstallerApi:
         self._access = access
         self._issuer = issuer
         self._tokens = tokens
-        self._pack_installer = machine.pack_installer
         self._downloads = 0
 
     @Operation("create_join_lines", "POST /api/v1/join-lines", Access.ADMIN, returns=JoinLines)
@@ -126,7 +126,7 @@ class InstallerApi:
             )
         self._downloads += 1
         try:
-            async with aclosing(self._pack_installer()) as pieces:
+            async with aclosing(self._machine.pack_installer()) as pieces:
                 async for piece in pieces:
                     await response.prepare(request)
                     await response.write(piece)

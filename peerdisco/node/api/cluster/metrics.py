@@ -77,18 +77,18 @@ class MetricsApi:
         return ()
 
     @Operation("get_metrics", "GET /metrics", Access.READ, returns="text/plain")
-    async def _handle_metrics(self, request: web.Request) -> web.Response:
+    async def _handle_metrics(self, _request: web.Request) -> web.Response:
         """Read this node's Prometheus metrics."""
-        del request
-        headers = {hdrs.CONTENT_TYPE: TEXT_FORMAT, hdrs.CACHE_CONTROL: "no-store"}
-        return web.Response(body=await self.exposition(), headers=headers)
+        return web.Response(
+            body=await self.exposition(),
+            headers={hdrs.CONTENT_TYPE: TEXT_FORMAT, hdrs.CACHE_CONTROL: "no-store"},
+        )
 
     @Operation(
         "get_health", "GET /api/v1/health", Access.READ, returns={200: Verdict, 503: Verdict}
     )
-    async def _handle_health(self, request: web.Request) -> web.Response:
+    async def _handle_health(self, _request: web.Request) -> web.Response:
         """Return the cluster's health, with status 503 if any jobs or data are unavailable."""
-        del request
         verdict = judge(self._cluster.status(), self._cluster.members())
         return json_response(verdict, status=503 if verdict.level is Level.DANGER else 200)
 

@@ -12,8 +12,6 @@ from peerdisco_webui.http.routes import Operation
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, read_json
 
-DEFAULT_REASON = "paused by an operator"
-
 
 class NodesApi:
     """Forwards an operator's requests to any node of the cluster. The methods raise ApiError."""
@@ -65,7 +63,7 @@ class NodesApi:
             raise BadRequest(
                 f"invalid reason {reason[:40]!r}: use printable characters, in one line"
             )
-        return await self._set_pause(name, reason or DEFAULT_REASON)
+        return await self._set_pause(name, reason or "paused by an operator")
 
     async def resume(self, name: str) -> MemberView:
         return await self._set_pause(name, "")

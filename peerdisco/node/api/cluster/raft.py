@@ -35,9 +35,8 @@ class RaftApi:
         self._name_of = name_of
 
     @Operation("list_raft_groups", "GET /api/v1/raft", Access.READ, returns=GroupList)
-    async def _handle_list(self, request: web.Request) -> web.Response:
+    async def _handle_list(self, _request: web.Request) -> web.Response:
         """List the Raft groups."""
-        del request
         return json_response(await self.list())
 
     @Operation("get_raft_group", "GET /api/v1/raft/{name}", Access.READ, returns=GroupDetail)

@@ -42,17 +42,17 @@ class SettingsApi:
         for setting in describe_settings():
             name = setting.name.partition(".")[2]
             default = self._defaults.get(name, setting.default)
-            value = self._machine.setting(name, default)
             settings[setting.name] = replace(
-                settings.pop(setting.name, setting), value=value, default=default
+                settings.pop(setting.name, setting),
+                value=self._machine.setting(name, default),
+                default=default,
             )
         views = (SettingView(**asdict(setting)) for setting in settings.values())
         return SettingList(node=self._config.name, settings=tuple(views))
 
     @Operation("list_settings", "GET /api/v1/settings", Access.READ, returns=SettingList)
-    async def _handle_list(self, request: web.Request) -> web.Response:
+    async def _handle_list(self, _request: web.Request) -> web.Response:
         """List this node's settings, with their values, defaults, origins and meanings."""
-        del request
         return json_response(self.list())
 
     def _fill_in_value(self, option: Setting) -> Setting:

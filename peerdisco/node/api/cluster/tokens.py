@@ -1,28 +1,27 @@
 """The routes that create, list and revoke tokens for programs, machines and browsers.
 
-A *grant* is the signed part of a token. An `Issuer` adds the addresses at which to present it.
+A *grant* is the signed part of a token. `Invitations` adds the addresses at which to present it.
 """
 
-import asyncio
 import contextlib
 import logging
 import re
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Protocol
 
 import msgspec
 from aiohttp import web
 
 from peerdisco.machine import Machine
 from peerdisco.node.access.client_access import CLIENT_GRANT_LIFE_S, ClientAccess
+from peerdisco.node.access.invitations import Invitations
 from peerdisco.node.access.token_list import ListFull, TokenEntry, Unconfirmed
 from peerdisco.node.api.failures import translate_storage_errors
 from peerdisco.node.joining.joining import GRANT_LIFE_S
+from peerdisco_common.background import loop_time
 from peerdisco_common.display import few
 from peerdisco_common.rest.errors import BadRequest, Conflict, NotFound
 from peerdisco_common.rest.messages import ClientString, JoinCommand, LoginLink
 from peerdisco_common.rest.tokens import NewToken, Revoke, Revoked, TokenKind, TokenPage, TokenView
-from peerdisco_gossip import Member
 from peerdisco_webui.http.routes import Operation
 from peerdisco_webui.http.security import Access, session_cookie, token_of
 from peerdisco_webui.http.wire import caller_of, json_response, read_body, read_json
@@ -41,26 +40,6 @@ _DEFAULT_OPTIONS = NewToken()
 logger = logging.getLogger(__name__)
 
 
-class Issuer(Protocol):
-    """Builds the commands and connection strings that give access to the cluster.
-
-    Each combines the signed part of a token (`grant`) with the addresses of nodes.
-    """
-
-    @property
-    def web_address(self) -> str:
-        """The URL of this node for browsers."""
-
-    def join_command(self, grant: str = "") -> str:
-        """Return the shell command that joins another machine to the cluster."""
-
-    def join_options(self) -> tuple[str, ...]:
-        """Return the command-line options that give a new node this node's HTTP setup."""
-
-    def client_string(self, grant: str = "") -> str:
-        """Return the connection string that clients read from the variable PEERDISCO."""
-
-
 class TokensApi:
     """Creates, lists and revokes the cluster's access tokens.
 
@@ -74,8 +53,7 @@ class TokensApi:
         self,
         machine: Machine,
         access: ClientAccess,
-        issuer: Issuer,
-        members: Callable[[], Sequence[Member]],
+        issuer: Invitations,
         pause_schedules: Callable[[str], Awaitable[Sequence[str]]],
     ) -> None:
         self._pause_schedules = pause_schedules
@@ -83,9 +61,7 @@ class TokensApi:
         self._access = access
         self._token_list = access.tokens
         self._issuer = issuer
-        self._members = members
-        now = asyncio.get_running_loop().time
-        self.logins = Logins(lambda: issuer.web_address, access.confirm, machine.entropy, now)
+        self.logins = Logins(lambda: issuer.web_address, access.confirm, machine.entropy, loop_time)
 
     @Operation(
         "create_token",
@@ -145,9 +121,8 @@ class TokensApi:
         return json_response(LoginLink(link=link, id=entry.id))
 
     @Operation("list_tokens", "GET /api/v1/tokens", Access.ADMIN, returns=TokenPage)
-    async def _handle_list(self, request: web.Request) -> web.Response:
+    async def _handle_list(self, _request: web.Request) -> web.Response:
         """List the tokens, without their secret values."""
-        del request
         return json_response(await self.tokens())
 
     @Operation(

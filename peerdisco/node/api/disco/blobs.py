@@ -114,13 +114,9 @@ class DiscoBlobs:
             raise Refused(403, "Invalid blob name")
         blob = await self._blobs.stat(request.match_info["id"])
         may_be_chunk = len(lines.MAGIC) < blob.size <= CONVERTED_BYTES_MAX
-        if may_be_chunk and await self._read_head(blob.id, len(lines.MAGIC)) == lines.MAGIC:
-            return await _send_lines(request, await self._read_head(blob.id, blob.size))
+        if may_be_chunk and await self._blobs.read_start(blob.id, len(lines.MAGIC)) == lines.MAGIC:
+            return await _send_lines(request, await self._blobs.read_start(blob.id, blob.size))
         return await self._blobs.send(request, blob.id, name, lenient=True)
-
-    async def _read_head(self, blob: str, size: int) -> bytes:
-        async with self._blobs.open(blob, offset=0, size=size) as pieces:
-            return b"".join([piece async for piece in pieces])
 
 
 async def _send_lines(request: web.Request, chunk: bytes) -> web.StreamResponse:

@@ -6,7 +6,8 @@ request. A node therefore caches the text that it has served, for the most recen
 
 import json
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+
+import msgspec
 
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.rest.disco_urls import calendar
@@ -30,10 +31,9 @@ def to_disco_event(event: EventView) -> tuple[str, str, str]:
     return calendar(event.at), event.node or MASTER, event.text
 
 
-@dataclass(slots=True)
-class _Log:
+class _Log(msgspec.Struct):
     last: int = 0
-    text: bytearray = field(default_factory=bytearray)
+    text: bytearray = msgspec.field(default_factory=bytearray)
 
 
 class EventLogs:
@@ -55,9 +55,6 @@ class EventLogs:
                 log.text += (
                     json.dumps(to_disco_event(event), separators=(",", ":")).encode() + b"\n"
                 )
-        while self._count_bytes() > BYTES_MAX:
+        while sum(len(log.text) for log in self._logs.values()) > BYTES_MAX:
             self._logs.popitem(last=False)
         return log.text
-
-    def _count_bytes(self) -> int:
-        return sum(len(log.text) for log in self._logs.values())

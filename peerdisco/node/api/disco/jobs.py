@@ -20,9 +20,10 @@ from peerdisco.node.api.disco.event_logs import EventLogs, to_disco_event
 from peerdisco.node.api.disco.outputs import DiscoOutputs, list_result_urls
 from peerdisco.node.api.disco.wire import read_value
 from peerdisco.node.api.failures import translate_storage_errors
-from peerdisco.node.api.jobs.jobs import STATES, JobsApi, translate_job_errors
+from peerdisco.node.api.jobs.jobs import JobsApi, translate_job_errors
 from peerdisco.node.api.jobs.outputs import OutputsApi
 from peerdisco.node.api.jobs.submissions import Submissions
+from peerdisco.node.api.jobs.views import STATES
 from peerdisco.node.api.masking import choose_mask
 from peerdisco.node.api.redaction import redact_for
 from peerdisco.node.api.storage.blobs import BlobsApi
@@ -168,9 +169,8 @@ class DiscoJobs:
         self._unconfirmed.end(digest, request, is_known=True)
         return json_response(["ok", job.name])
 
-    async def _handle_list(self, request: web.Request) -> web.StreamResponse:
+    async def _handle_list(self, _request: web.Request) -> web.StreamResponse:
         """List [time, status, name] for all jobs, newest first, or fail if some may be missing."""
-        del request
         jobs = await self._views.all_jobs()
         cleaned = await _list_cleaned_jobs(self._storage)
         shown = [job for job in jobs if job.name not in cleaned]
@@ -271,8 +271,7 @@ class DiscoJobs:
         }
         return json_response([[name, results[name]] for name in names])
 
-    async def _handle_show_settings(self, request: web.Request) -> web.StreamResponse:
-        del request
+    async def _handle_show_settings(self, _request: web.Request) -> web.StreamResponse:
         return json_response(self._settings)
 
     async def _handle_save_settings(self, request: web.Request) -> web.StreamResponse:

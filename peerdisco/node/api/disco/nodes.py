@@ -20,6 +20,7 @@ from peerdisco.node.api.failures import translate_storage_errors
 from peerdisco.node.api.jobs.jobs import JobsApi
 from peerdisco.node.api.storage.upkeep import StorageApi
 from peerdisco.node.status.slots import SLOTS_MAX
+from peerdisco_common.fault_tolerance import DRAINING
 from peerdisco_common.rest.errors import ApiError
 from peerdisco_common.rest.messages import MemberState, MemberView
 from peerdisco_common.rest.upkeep import LayoutAction, LayoutRequest
@@ -34,7 +35,6 @@ from peerdisco_webui.http.wire import json_response
 DISCO_VERSION = "0.5.4"
 JOBS_MAX = 50
 """The maximum number of active jobs whose tasks `nodeinfo` lists."""
-DRAINING = "draining"
 OUT = "taken out of the table of nodes"
 NO_SLOTS = "has no slots in the table of nodes"
 """A node with 0 slots is paused with this reason, because jobs already wait for paused nodes."""
@@ -83,13 +83,11 @@ class DiscoNodes:
             Route("POST", "/ddfs/ctrl/hosted_tags", self._handle_hosted_tags, Access.WRITE),
         )
 
-    async def _handle_version(self, request: web.Request) -> web.StreamResponse:
+    async def _handle_version(self, _request: web.Request) -> web.StreamResponse:
         """Return the Disco version that this API implements. Clients compare it with their own."""
-        del request
         return json_response(DISCO_VERSION)
 
-    async def _handle_node_info(self, request: web.Request) -> web.StreamResponse:
-        del request
+    async def _handle_node_info(self, _request: web.Request) -> web.StreamResponse:
         await self._cluster.refresh()
         tasks = await self._list_running_jobs()
         return json_response(
@@ -99,8 +97,7 @@ class DiscoNodes:
             }
         )
 
-    async def _handle_load_table(self, request: web.Request) -> web.StreamResponse:
-        del request
+    async def _handle_load_table(self, _request: web.Request) -> web.StreamResponse:
         return json_response(self._build_table())
 
     async def _handle_save_table(self, request: web.Request) -> web.StreamResponse:
@@ -167,9 +164,8 @@ class DiscoNodes:
         is_storing = stored is not None and stored.state is NodeState.UP
         return not is_storing and (_is_blacklisted(member) or member.state is MemberState.DEAD)
 
-    async def _handle_list_paused(self, request: web.Request) -> web.StreamResponse:
+    async def _handle_list_paused(self, _request: web.Request) -> web.StreamResponse:
         """List the names of the nodes that receive no new tasks."""
-        del request
         return json_response(
             [member.name for member in self._list_members() if _is_blacklisted(member)]
         )
@@ -184,9 +180,8 @@ class DiscoNodes:
             await self._nodes.resume(name)
         return json_response("")
 
-    async def _handle_list_draining(self, request: web.Request) -> web.StreamResponse:
+    async def _handle_list_draining(self, _request: web.Request) -> web.StreamResponse:
         """List the names of the nodes whose data is being moved to other nodes."""
-        del request
         layout = await self._storage_api.layout()
         return json_response([node.name for node in layout.nodes if node.state == DRAINING])
 

@@ -266,9 +266,13 @@ class DiscoOutputs:
         outputs = []
         for kept, url in zip(found.outputs, urls, strict=True):
             output = kept.output
-            source = ResultSource(kept.task, output.label, output.size, output.by_url)
-            client_url = _build_client_url(host, url, output.url)
-            outputs.append(StageOutput(source=source, url=url, client_url=client_url))
+            outputs.append(
+                StageOutput(
+                    source=ResultSource(kept.task, output.label, output.size, output.by_url),
+                    url=url,
+                    client_url=_build_client_url(host, url, output.url),
+                )
+            )
         return outputs
 
 

@@ -38,6 +38,7 @@ from peerdisco_common.rest.errors import ApiError, TooLarge
 from peerdisco_common.rest.messages import Append, Replace, TagTokenKind, TagView
 from peerdisco_common.rest.upkeep import CollectionAction
 from peerdisco_common.urls import lists_code, unwrap_text, wrap_text
+from peerdisco_dht.blobs.replica_sets import RESERVED
 from peerdisco_webui.disco_errors import Refused, existing_tag
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access, is_program, refuse_read_only
@@ -48,7 +49,6 @@ PREFIX_PARTS = "abcdefgh"
 """Names for the path segments of a prefix, because a route needs a fixed number of segments."""
 URLS = "ddfs:urls"
 TOKENS = {"ddfs:read-token": TagTokenKind.READ, "ddfs:write-token": TagTokenKind.WRITE}
-RESERVED = "ddfs:"
 
 
 class DiscoTags:
@@ -145,8 +145,7 @@ class DiscoTags:
 
     async def _handle_replace(self, request: web.Request) -> web.StreamResponse:
         name = _parse_tag_name(request)
-        urls = await _read_entries(request)
-        change = Replace(urls=urls)
+        change = Replace(urls=await _read_entries(request))
         return _build_write_response(
             request, await self._tags.replace(name, change, caller=self.identify_caller(request))
         )
@@ -215,20 +214,18 @@ class DiscoTags:
 
     # -- garbage collection
 
-    async def _handle_gc_status(self, request: web.Request) -> web.StreamResponse:
+    async def _handle_gc_status(self, _request: web.Request) -> web.StreamResponse:
         """Return the phase of the running garbage collection, or "" if none is running."""
-        del request
         view = await self._storage.collection()
         return json_response(view.phase if view.running else "")
 
-    async def _handle_gc_stats(self, request: web.Request) -> web.StreamResponse:
+    async def _handle_gc_stats(self, _request: web.Request) -> web.StreamResponse:
         """Report how much data the latest garbage collection has kept and deleted.
 
         Each amount is a pair of [files, bytes].
 
         The report of a dry run has no timestamp.
         """
-        del request
         view = await self._storage.collection()
         if view.running or not view.generation:
             return json_response("")
@@ -253,9 +250,8 @@ class DiscoTags:
         await self._storage.collect(CollectionAction.RUN)
         return json_response("GC has started")
 
-    async def _handle_list_drained(self, request: web.Request) -> web.StreamResponse:
+    async def _handle_list_drained(self, _request: web.Request) -> web.StreamResponse:
         """List the nodes that are being drained and no longer store any data that is needed."""
-        del request
         layout = await self._storage.layout()
         leaving = [node for node in layout.nodes if node.state != "up"]
         return json_response([node.name for node in leaving if node.leaving_blobs == 0])

@@ -4,13 +4,8 @@ from aiohttp import web
 
 from peerdisco import jobpack
 from peerdisco.messages import Block
-from peerdisco.node.api.jobs.jobs import (
-    STATES,
-    WAIT_S_MAX,
-    JobsApi,
-    describe_error,
-    translate_job_errors,
-)
+from peerdisco.node.api.jobs.jobs import WAIT_S_MAX, JobsApi, translate_job_errors
+from peerdisco.node.api.jobs.views import STATES, describe_error
 from peerdisco.node.api.masking import choose_mask
 from peerdisco.node.api.redaction import SHELL_FUNCTION
 from peerdisco.node.coordination import JobPhase

@@ -239,7 +239,6 @@ def _list_options(spec: JobSpec) -> Iterator[tuple[str, str]]:
     """Yield a job's options as (name, value) pairs. An option that is not set has the value ""."""
     options = spec.options
     reuse = spec.reuse
-    environment = spec.environment
     for stage in spec.stages:
         yield f"stage {stage.name}", ", ".join(_list_stage_options(stage))
     yield "partitions", "auto" if spec.auto_partitions else str(spec.partitions or "")
@@ -266,7 +265,7 @@ def _list_options(spec: JobSpec) -> Iterator[tuple[str, str]]:
     )
     yield "worker", spec.worker
     yield "python", "" if spec.worker else spec.python
-    packages = environment.lock.splitlines() if environment else ()
+    packages = spec.environment.lock.splitlines() if spec.environment else ()
     yield "packages", ", ".join(line.partition(" ")[0] for line in packages)
     libraries = dict.fromkeys(
         f"{library.name} {library.version}" for library in spec.libraries if library.name

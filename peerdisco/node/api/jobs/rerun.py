@@ -264,8 +264,9 @@ def _copy_spec(
         spec = msgspec.structs.replace(spec, splits=splits, surplus_splits=0)
     first, *later = spec.stages
     if first.statement is not None:  # No client waits that could run the query's stages instead.
-        statement = msgspec.structs.replace(first.statement, may_give_up=False)
-        first = msgspec.structs.replace(first, statement=statement)
+        first = msgspec.structs.replace(
+            first, statement=msgspec.structs.replace(first.statement, may_give_up=False)
+        )
         spec = msgspec.structs.replace(spec, stages=(first, *later))
     if spec.reuse is not None and spec.blocks is None:
         # The job that the original has resumed may be gone by now.

@@ -21,6 +21,7 @@ from peerdisco.node.api.jobs.jobs import WAIT_S_MAX, JobsApi
 from peerdisco.node.api.storage.blobs import build_download_headers
 from peerdisco.spec.reports import run_logs
 from peerdisco.spec.reports.run_logs import RUN_HEADER, OutputChunk
+from peerdisco_common.background import loop_time, set_within
 from peerdisco_common.codec import BadMessage, decode
 from peerdisco_common.rest import errors
 from peerdisco_common.rest.jobs import JobView
@@ -77,17 +78,14 @@ class RunsApi:
         """Read what a run has printed."""
         name = request.match_info["name"]
         after = query_int(request, "after", 0, most=1 << 53)
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + query_seconds(request, "wait_s", 0.0, most=WAIT_S_MAX)
+        deadline = loop_time() + query_seconds(request, "wait_s", 0.0, most=WAIT_S_MAX)
         while True:
             printed = self._printed.setdefault(name, asyncio.Event())
             has_ended = (await self._read_run_status(name)).state.is_final
             entries = await self._read_log(run_logs.output_tag(name), after)
-            if entries or has_ended or loop.time() >= deadline:
+            if entries or has_ended or loop_time() >= deadline:
                 break
-            with suppress(TimeoutError):
-                async with asyncio.timeout(POLL_S):
-                    await printed.wait()
+            await set_within(printed, POLL_S)
         records = await self._read_records(entries, PAGE_BYTES)
         chunks = tuple(
             OutputChunkView(

@@ -4,7 +4,8 @@ from collections.abc import Callable, Sequence
 
 from aiohttp import web
 
-from peerdisco.node.api.jobs.jobs import describe_timing, translate_job_errors
+from peerdisco.node.api.jobs.jobs import translate_job_errors
+from peerdisco.node.api.jobs.views import describe_timing
 from peerdisco.node.api.masking import Mask, choose_mask, mask_credentials
 from peerdisco.node.coordination.details.diagnosis import describe_longest_wait, diagnose
 from peerdisco.node.coordination.details.messages import (
@@ -75,15 +76,16 @@ class TasksApi:
         Jobs that ran on release 0.1.0 have no task details. For jobs with more than 200,000 tasks,
         only the timeline is archived.
         """
-        page = await self.tasks(
-            request.match_info["name"],
-            _parse_path_number(request, "stage"),
-            only=request.query.get("only", "all"),
-            first=query_int(request, "first", 0, most=NUMBER_MAX),
-            limit=query_int(request, "limit", 100, least=1, most=LIMIT_MAX),
-            mask=choose_mask(request),
+        return json_response(
+            await self.tasks(
+                request.match_info["name"],
+                _parse_path_number(request, "stage"),
+                only=request.query.get("only", "all"),
+                first=query_int(request, "first", 0, most=NUMBER_MAX),
+                limit=query_int(request, "limit", 100, least=1, most=LIMIT_MAX),
+                mask=choose_mask(request),
+            )
         )
-        return json_response(page)
 
     @Operation(
         "get_task_stacks",

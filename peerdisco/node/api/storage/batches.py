@@ -18,7 +18,7 @@ from peerdisco.node.api.storage.blobs import (
     BlobsApi,
     parse_ids,
 )
-from peerdisco_common.background import each, yield_once
+from peerdisco_common.background import each, loop_time, yield_once
 from peerdisco_common.rest.errors import ApiError, BadRequest
 from peerdisco_common.rest.messages import (
     BATCH_PATH,
@@ -105,8 +105,7 @@ class BatchesApi:
             with suppress(ApiError, OSError):
                 blob = await self._blobs.stat_readable(request, blob_id)
                 if blob.size <= SMALL_BLOB_BYTES_MAX:
-                    async with self._blobs.open(blob_id, offset=0, size=blob.size) as pieces:
-                        found[blob_id] = b"".join([piece async for piece in pieces])
+                    found[blob_id] = await self._blobs.read_start(blob_id, blob.size)
 
         with suppress(TimeoutError):
             async with asyncio.timeout(READ_TIMEOUT_S):
@@ -120,12 +119,11 @@ def _pace(contents: list[bytes]) -> Iterator[list[bytes]]:
     The first group has the size of one small blob. A slow link thus never has a longer queue than
     single uploads would cause, and other calls do not time out behind it.
     """
-    now = asyncio.get_running_loop().time
     allowed_bytes: float = SMALL_BLOB_BYTES_MAX
     while contents:
         count = max(1, bisect_right(list(accumulate(map(len, contents))), allowed_bytes))
-        began = now()
+        began = loop_time()
         yield contents[:count]
         contents = contents[count:]
-        growth = GROUP_S / max(now() - began, GROUP_S / GROWTH_MAX)
+        growth = GROUP_S / max(loop_time() - began, GROUP_S / GROWTH_MAX)
         allowed_bytes = max(SMALL_BLOB_BYTES_MAX, allowed_bytes * growth)

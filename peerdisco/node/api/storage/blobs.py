@@ -400,6 +400,11 @@ class BlobsApi:
             silent=copies.silent,
         )
 
+    async def read_start(self, blob: str, size: int) -> bytes:
+        """Return the first `size` bytes of a blob."""
+        async with self.open(blob, offset=0, size=size) as pieces:
+            return b"".join([piece async for piece in pieces])
+
     @asynccontextmanager
     async def open(
         self, blob: str, *, offset: int, size: int

@@ -68,21 +68,21 @@ class SpaceApi:
         sort = request.query.get("sort", TreeOrder.SIZE)
         if sort not in list(TreeOrder):
             raise BadRequest(f"invalid sort {sort[:40]!r}: use size or name")
-        page = await self.tree(
-            request.query.get("prefix", ""),
-            sort=TreeOrder(sort),
-            after=request.query.get("after", ""),
-            first=query_int(request, "first", 0, most=1 << 53),
-            limit=query_int(request, "limit", 100, least=1, most=ROWS_MAX),
-            wait_s=query_seconds(request, "wait_s", PAGE_WAIT_S, most=WAIT_S_MAX),
-            refresh=bool(query_int(request, "refresh", 0, most=1)),
+        return json_response(
+            await self.tree(
+                request.query.get("prefix", ""),
+                sort=TreeOrder(sort),
+                after=request.query.get("after", ""),
+                first=query_int(request, "first", 0, most=1 << 53),
+                limit=query_int(request, "limit", 100, least=1, most=ROWS_MAX),
+                wait_s=query_seconds(request, "wait_s", PAGE_WAIT_S, most=WAIT_S_MAX),
+                refresh=bool(query_int(request, "refresh", 0, most=1)),
+            )
         )
-        return json_response(page)
 
     @Operation("get_retention", "GET /api/v1/retention", Access.READ, returns=RetentionView)
-    async def _handle_show_retention(self, request: web.Request) -> web.Response:
+    async def _handle_show_retention(self, _request: web.Request) -> web.Response:
         """Read the policy that purges old jobs, and the result of the latest retention check."""
-        del request
         return json_response(await self.retention())
 
     @Operation(

@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import replace
 from hashlib import blake2b
 
-from peerdisco.node.api.exporting import ExportInput, ExportRunner
+from peerdisco.node.api.exporting import ExportInput, ExportRunner, UnreadableData
 from peerdisco.node.api.storage.tags import TagsApi
 from peerdisco.spec.messages.export_messages import Export
 from peerdisco.spec.table_changes import APPEND, parse_part_path
@@ -33,7 +33,6 @@ from peerdisco_webui.http.wire import ANONYMOUS, Caller, offload
 RACES_MAX = 20
 """How often an upload tries to change a table that other writers keep changing."""
 SUMMARY_CHARACTERS_MAX = 120
-_TABLE_FORMATS = (*PARQUET, ".csv", ".jsonl")
 
 type Entries = Sequence[tuple[str, ...]]
 
@@ -124,9 +123,9 @@ class TableAwareTags(TagsApi):
             await self._get_runner().check(
                 ExportInput("the upload", export, [readable(entry)[0] for entry in entries], "", "")
             )
-        except errors.NotConvertible as error:
+        except UnreadableData as error:
             raise errors.BadRequest(
-                f"nothing was added to tag {tag!r}, because {error.detail.partition(': ')[2]}. "
+                f"nothing was added to tag {tag!r}, because {error.reason}. "
                 f"To convert and add its rows, use read(FILE).write('tag://{tag}', mode='append')"
             ) from None
 
@@ -140,7 +139,7 @@ def _sample_table(entries: Entries) -> dict[str, tuple[str, ...]]:
     """Return one entry for each set of columns in a table, or nothing if no job has written one."""
     names = list(map(_name_of, entries))
     parts = list(map(parse_part_path, names))
-    if not any(parts) or not all(name.endswith(_TABLE_FORMATS) for name in names):
+    if not any(parts) or not all(name.endswith((*PARQUET, ".csv", ".jsonl")) for name in names):
         return {}
     return {
         part.kind if part else name: entry

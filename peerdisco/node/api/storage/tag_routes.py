@@ -93,13 +93,14 @@ class TagRoutes:
     )
     async def _handle_list(self, request: web.Request) -> web.Response:
         """List tag names in order."""
-        page = await self._tags.list(
-            request.query.get("prefix", ""),
-            after=request.query.get("after", ""),
-            limit=query_int(request, "limit", LIST_DEFAULT, least=1, most=LIST_MAX),
-            deleted=query_flag(request, "deleted"),
+        return json_response(
+            await self._tags.list(
+                request.query.get("prefix", ""),
+                after=request.query.get("after", ""),
+                limit=query_int(request, "limit", LIST_DEFAULT, least=1, most=LIST_MAX),
+                deleted=query_flag(request, "deleted"),
+            )
         )
-        return json_response(page)
 
     @Operation(
         "get_tag",
@@ -134,10 +135,9 @@ class TagRoutes:
         Each entry contains the time, the user, the change and whether the version is `readable`.
         """
         before = query_int(request, "before", 0, most=VERSION_MAX)
-        history = await self._tags.history(
-            tag_name(request), before=before, caller=caller_of(request)
+        return json_response(
+            await self._tags.history(tag_name(request), before=before, caller=caller_of(request))
         )
-        return json_response(history)
 
     @Operation(
         "get_tag_version",
@@ -152,8 +152,9 @@ class TagRoutes:
         version = request.match_info["version"]
         if not re.fullmatch("[0-9]{1,18}", version):
             raise BadRequest(f"invalid version {version[:40]!r}: expected a whole number")
-        tag = await self._tags.read_version(name, int(version), caller=caller_of(request))
-        return json_response(tag)
+        return json_response(
+            await self._tags.read_version(name, int(version), caller=caller_of(request))
+        )
 
     @Operation(
         "revert_tag",

@@ -131,9 +131,10 @@ class TagsApi:
 
     async def read_version(self, name: str, version: int, *, caller: Caller) -> TagView:
         """Read an earlier version of a tag. Raises NotFound if the version was not retained."""
-        storage_caller = _to_storage_caller(caller)
         with translate_storage_errors(f"tag {name!r}"):
-            tag = await self._storage.tags.get_version(name, version, caller=storage_caller)
+            tag = await self._storage.tags.get_version(
+                name, version, caller=_to_storage_caller(caller)
+            )
         return _describe_tag(tag)
 
     async def revert(self, name: str, change: Revert, *, caller: Caller) -> TagView:
@@ -153,10 +154,9 @@ class TagsApi:
 
     async def drop_versions(self, name: str, *, caller: Caller) -> None:
         """Delete the earlier versions of a tag."""
-        storage_caller = _to_storage_caller(caller)
         with translate_storage_errors(f"tag {name!r}"):
             await self._storage.tags.drop_versions(
-                name, op_id=caller.operation, caller=storage_caller
+                name, op_id=caller.operation, caller=_to_storage_caller(caller)
             )
 
     async def append(self, name: str, change: Append, *, caller: Caller = ANONYMOUS) -> TagView:
@@ -210,11 +210,13 @@ class TagsApi:
         caller: Caller = ANONYMOUS,
     ) -> None:
         """Delete a tag if it exists. With `now`, the tag cannot be restored."""
-        storage_caller = _to_storage_caller(caller)
-        op_id = caller.operation
         with translate_storage_errors(f"tag {name!r}"), suppress(NoSuchTag):
             await self._storage.delete_tag(
-                name, now=now, if_version=if_version, op_id=op_id, caller=storage_caller
+                name,
+                now=now,
+                if_version=if_version,
+                op_id=caller.operation,
+                caller=_to_storage_caller(caller),
             )
         self.changes.put(name, (asyncio.get_running_loop().time(), False))
 
@@ -274,21 +276,22 @@ class TagsApi:
 
     async def token(self, name: str, kind: TagTokenKind, caller: Caller = ANONYMOUS) -> str | None:
         """Return a tag's read or write token, or None if that token is not set."""
-        storage_caller = _to_storage_caller(caller)
         with translate_storage_errors(f"tag {name!r}"):
             return await self._storage.tags.token(
-                name, TokenKind(kind.value), caller=storage_caller
+                name, TokenKind(kind.value), caller=_to_storage_caller(caller)
             )
 
     async def set_token(
         self, name: str, kind: TagTokenKind, token: str | None, *, caller: Caller = ANONYMOUS
     ) -> None:
         """Set a token of an existing tag, or remove the token if `token` is None."""
-        storage_caller = _to_storage_caller(caller)
-        op_id = caller.operation
         with translate_storage_errors(f"tag {name!r}"):
             await self._storage.tags.set_token(
-                name, TokenKind(kind.value), token, op_id=op_id, caller=storage_caller
+                name,
+                TokenKind(kind.value),
+                token,
+                op_id=caller.operation,
+                caller=_to_storage_caller(caller),
             )
 
     async def _read_after_write(

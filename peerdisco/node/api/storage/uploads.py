@@ -16,8 +16,8 @@ import logging
 import re
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
-from dataclasses import dataclass, field
 
+import msgspec
 from aiohttp import web
 
 from peerdisco.machine import Movers
@@ -44,8 +44,7 @@ log = logging.getLogger(__name__)
 type Put = Callable[[AsyncIterator[Piece]], Awaitable[BlobView]]
 
 
-@dataclass(frozen=True, slots=True, eq=False)
-class _Delivery:
+class _Delivery(msgspec.Struct, frozen=True, eq=False):
     """One HTTP request that carries part of a resumable upload, with a future for its response."""
 
     request: web.Request
@@ -55,8 +54,7 @@ class _Delivery:
         try_set_exception(self.response, reason)
 
 
-@dataclass(slots=True, eq=False)
-class _Upload:
+class _Upload(msgspec.Struct, eq=False):
     """An unfinished upload, of which `size` out of `total` bytes have arrived.
 
     The upload is *suspended* while `delivery` is None, which means that no request supplies bytes.
@@ -65,7 +63,7 @@ class _Upload:
     total: int
     size: int = 0
     delivery: _Delivery | None = None
-    has_delivery: asyncio.Event = field(default_factory=asyncio.Event)
+    has_delivery: asyncio.Event = msgspec.field(default_factory=asyncio.Event)
     task: asyncio.Task[None] | None = None
 
 

@@ -1,6 +1,6 @@
 """`SlotClaim`: a job's demand for a node's slots, which `slots.py` serves."""
 
-from dataclasses import dataclass, field
+import msgspec
 
 from peerdisco.messages import Resources
 from peerdisco.node.coordination.agent.headroom import Devices
@@ -11,8 +11,7 @@ type Rank = tuple[float, int, int, float, str]
 """A claim's sort key: `Policy.place`, slots in use, position in `Turns`, submission time, name."""
 
 
-@dataclass(slots=True, kw_only=True, eq=False)
-class SlotClaim:
+class SlotClaim(msgspec.Struct, kw_only=True, eq=False):
     """A job's use of this node's slots, and its demand for more.
 
     A job has one claim for each distinct resource need among its tasks.
@@ -47,10 +46,10 @@ class SlotClaim:
     priority: int = 0
     need: Resources = ONE_SLOT
     is_nested: bool = False
-    turn: JobTurn = field(default_factory=JobTurn)
+    turn: JobTurn = msgspec.field(default_factory=JobTurn)
     keeps_slot: bool = False
     throttled: int = 0
-    running: dict[int, Devices] = field(default_factory=dict)
+    running: dict[int, Devices] = msgspec.field(default_factory=dict)
     begun: int = 0
     recent: Devices = ()
     asking: int = 0

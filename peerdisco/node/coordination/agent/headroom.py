@@ -4,7 +4,7 @@ Fractions of GPUs are counted per device, because two half-free GPUs cannot serv
 a whole one. This module is pure.
 """
 
-from dataclasses import dataclass
+import msgspec
 
 from peerdisco.messages import GPU, Capacity, Resources
 
@@ -12,8 +12,7 @@ type Devices = tuple[int, ...]
 """The device numbers of the GPUs that one task uses."""
 
 
-@dataclass(slots=True)
-class Headroom:
+class Headroom(msgspec.Struct):
     """A node's free resources.
 
     Attributes:

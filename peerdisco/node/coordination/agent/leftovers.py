@@ -11,13 +11,13 @@ record to decide.
 import asyncio
 import logging
 from collections.abc import Callable
-from contextlib import suppress
 
 from peerdisco.node.coordination.catalog.job_records import JobRecords
 from peerdisco.node.coordination.finished_work import FinishedWork
 from peerdisco.node.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.state.record_messages import RecordState
+from peerdisco_common.background import set_within
 
 logger = logging.getLogger(__name__)
 
@@ -50,9 +50,7 @@ class Leftovers:
     async def watch_space(self) -> None:
         """Delete ended jobs' intermediate outputs whenever disk space is low, until cancelled."""
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(SPACE_CHECK_S):
-                    await self._is_full.wait()
+            await set_within(self._is_full, SPACE_CHECK_S)
             is_full = self._is_full.is_set()
             self._is_full.clear()
             if is_full or self._ports.usable_bytes() == 0:
@@ -98,7 +96,7 @@ class Leftovers:
         Returns the expiry time for each job whose intermediate outputs are kept.
         """
         try:
-            names = await self._ports.execution.jobs()
+            names = await self._ports.execution.files.jobs()
         except OSError as error:
             logger.warning("event=cleanup_scan_failed error=%s", error)
             return {}

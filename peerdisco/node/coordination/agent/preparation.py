@@ -84,8 +84,9 @@ class Preparation:
         ]
         needed = tuple(library.module for library in missing if library.need is Need.LOAD)
         if needed:
-            installer = self._runner.installer
-            self._set_readiness(Readiness(ReadyState.UNABLE, missing=needed, installer=installer))
+            self._set_readiness(
+                Readiness(ReadyState.UNABLE, missing=needed, installer=self._runner.installer)
+            )
         else:
             modules = tuple(library.module for library in missing)
             versions = self._find_other_versions(found)

@@ -2,8 +2,9 @@
 
 import asyncio
 from collections.abc import Iterable
-from dataclasses import dataclass, field
 from typing import NamedTuple
+
+import msgspec
 
 from peerdisco.messages import Resources
 from peerdisco.node.coordination.agent.claims import SlotClaim
@@ -26,8 +27,7 @@ class EndedAttempt(NamedTuple):
     ended_at: float
 
 
-@dataclass(slots=True, kw_only=True, eq=False)
-class TrackedJob:
+class TrackedJob(msgspec.Struct, kw_only=True, eq=False):
     """What this node knows about one job whose tasks it runs or may run.
 
     Attributes:
@@ -69,20 +69,20 @@ class TrackedJob:
     is_small_query: bool = False
     asks_for_extra: bool = False
     displaced: int | None = None
-    running: dict[int, asyncio.Future[None]] = field(default_factory=dict)
+    running: dict[int, asyncio.Future[None]] = msgspec.field(default_factory=dict)
     is_unreachable: bool = False
     is_paused: bool = False
     has_ended: bool = False
     is_declined: bool = False
-    reports: dict[int, EndedAttempt] = field(default_factory=dict)
-    uncommitted: dict[int, None] = field(default_factory=dict)
+    reports: dict[int, EndedAttempt] = msgspec.field(default_factory=dict)
+    uncommitted: dict[int, None] = msgspec.field(default_factory=dict)
     wire: int = 1
-    printed: dict[int, Printed] = field(default_factory=dict)
+    printed: dict[int, Printed] = msgspec.field(default_factory=dict)
     listened_at: float = float("-inf")
     is_due: bool = True
     stage: int = 0
     fault_pauses: Backoff | None = None
-    wake: asyncio.Event = field(default_factory=asyncio.Event)
+    wake: asyncio.Event = msgspec.field(default_factory=asyncio.Event)
     call: asyncio.Future[None] | None = None
     heartbeats: asyncio.Future[None] | None = None
     preparation: Preparation | None = None

@@ -11,7 +11,7 @@ job's process displaces its own. Its turn therefore starts after its first task,
 that task took much longer than the later tasks.
 """
 
-from dataclasses import dataclass
+import msgspec
 
 from peerdisco.messages import Resources
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
@@ -20,8 +20,7 @@ LOADING_FACTOR = 4
 """A turn lasts at least this many times as long as the job took to load its model."""
 
 
-@dataclass(slots=True, eq=False)
-class JobTurn:
+class JobTurn(msgspec.Struct, eq=False):
     """One job's latest turn (time slice) in a node's round-robin order of jobs.
 
     Times are on the event loop's clock.

@@ -113,8 +113,7 @@ class Archive:
         if cached is not None:
             return cached
         tag = await self._tags.get(JOB_TAG + name)
-        blob = blob_id(tag.urls[0][0])
-        data = await self._blobs.read(blob, limit_bytes=RECORD_BYTES_MAX)
+        data = await self._blobs.read(blob_id(tag.urls[0][0]), limit_bytes=RECORD_BYTES_MAX)
         job = self._cache[name] = decode(data, ArchivedJob)
         return job
 

@@ -8,15 +8,15 @@ takes effect, and the tag treats every later write as a retry.
 """
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+
+import msgspec
 
 from peerdisco.node.coordination.state.record_messages import JobRecord
 from peerdisco_dht import Tags
 from peerdisco_dht.errors import Denied, Limit
 
 
-@dataclass(frozen=True, slots=True)
-class Fence:
+class Fence(msgspec.Struct, frozen=True):
     """The operation IDs with which the coordinators of one job write the job's own tags."""
 
     session: str

@@ -16,6 +16,8 @@ from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import islice
 
+import msgspec
+
 from peerdisco.node.coordination import calls
 from peerdisco.node.coordination.catalog.archive import Archive, named_at, newest_first
 from peerdisco.node.coordination.catalog.job_records import JobRecords
@@ -27,7 +29,7 @@ from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.record_messages import RecordState
 from peerdisco.node.coordination.state.status_messages import JobSummaries, ListedJob
 from peerdisco.node.coordination.state.view import job_summary
-from peerdisco_common.background import AT_ONCE_MAX, each, set_within
+from peerdisco_common.background import AT_ONCE_MAX, each, loop_time, set_within
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import BadMessage
 from peerdisco_common.urls import INPUT_TAG, JOB_TAG
@@ -53,8 +55,7 @@ RETRY_S = 10.0
 MISSING = "its archive is missing; `job purge` removes it"
 
 
-@dataclass(frozen=True, slots=True)
-class JobList:
+class JobList(msgspec.Struct, frozen=True):
     """A list of jobs, or one page of a list.
 
     Attributes:
@@ -165,7 +166,6 @@ class Listing:
         For a search that is repeated periodically, set `periodic_as` to a key that identifies the
         filter. Archived jobs that the filter has already rejected are then skipped.
         """
-        loop = asyncio.get_running_loop()
         is_periodic = periodic_as is not None
         names = await self._collect_names(prefix, text, after, is_periodic=is_periodic)
         rejected = self._rejected.setdefault(periodic_as, {}) if is_periodic else {}
@@ -173,18 +173,17 @@ class Listing:
             names = replace(names, ordered=[name for name in names.ordered if name not in rejected])
         jobs: list[ListedJob] = []
         is_read = True
-        deadline = loop.time() + wait_s
+        deadline = loop_time() + wait_s
         asked_until = 0
 
         def page(following: str = "", unsearched: int = 0) -> JobList:
             whole = names.whole and is_read
-            has_all = names.has_all and is_read
             return JobList(
                 jobs=_sort_by_time(jobs),
                 whole=whole,
                 next=following,
                 unsearched=unsearched,
-                has_all_names=has_all,
+                has_all_names=names.has_all and is_read,
             )
 
         async for index, name in in_steps(enumerate(names.ordered)):
@@ -197,7 +196,7 @@ class Listing:
                 # Always read the first job, because the next page needs a name to start after.
                 if not index:
                     await self._read_first(name)
-                elif not await self._reader.progress(deadline - loop.time()):
+                elif not await self._reader.progress(deadline - loop_time()):
                     unsearched = len(names.ordered) - index
                     return page(names.ordered[index - 1], unsearched)
             if job is None:
@@ -214,12 +213,11 @@ class Listing:
 
         Jobs whose size is still unknown after `wait_s` seconds are omitted.
         """
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + wait_s
+        deadline = loop_time() + wait_s
         missing = [name for name in names if self._sizes.use(name) is None]
         self._measurer.want(missing)
         while any(map(self._measurer.is_wanted, missing)):
-            if not await self._measurer.progress(deadline - loop.time()):
+            if not await self._measurer.progress(deadline - loop_time()):
                 break
         return {name: self._sizes[name] for name in names if name in self._sizes}
 
@@ -302,17 +300,16 @@ class Listing:
         Returns those jobs, and whether the listing is complete. The cache of archived job names is
         updated too.
         """
-        now = asyncio.get_running_loop().time
         known = self._known_names
         async with self._periodic:
-            if now() >= self._reported[0]:
-                began = now()
+            if loop_time() >= self._reported[0]:
+                began = loop_time()
                 responses = await self._collect_reports(is_periodic=True)
                 if not known.follow(responses, began):
                     names, is_whole = await self._list_archived_names("")
                     live = [job.name for response in responses for job in response.jobs]
                     known.reset(names, live, began, is_whole=is_whole)
-                self._reported = now() + SHARED_S, responses
+                self._reported = loop_time() + SHARED_S, responses
         jobs, whole = _merge_reports(self._reported[1])
         return jobs, whole and known.is_whole
 
@@ -351,19 +348,18 @@ class Listing:
 
     def _has_failed(self, name: str) -> bool:
         failed_at = self._failed_at.get(name)
-        return failed_at is not None and asyncio.get_running_loop().time() < failed_at + RETRY_S
+        return failed_at is not None and loop_time() < failed_at + RETRY_S
 
     async def _list_unread(self, names: _Names, first: int, end: int) -> list[str]:
-        candidates = in_steps(names.ordered[first:end])
         return [
             name
-            async for name in candidates
+            async for name in in_steps(names.ordered[first:end])
             if not (self._find_cached(name, names) or self._has_failed(name))
         ]
 
     async def _read_first(self, name: str) -> None:
         if not await self._read_summaries([name], {}):
-            self._failed_at.put(name, asyncio.get_running_loop().time())
+            self._failed_at.put(name, loop_time())
 
     async def _read_ahead(self, name: str) -> None:
         if name not in self._summaries:
@@ -394,7 +390,7 @@ class Listing:
                 job = await self._archive.read(name)
             except LookupError:
                 row = self._unreadable[name] = await self._examine_missing_archive(name)
-                self._failed_at.put(name, asyncio.get_running_loop().time())
+                self._failed_at.put(name, loop_time())
                 return row
         except BadMessage as error:
             logger.warning("event=archived_job_unreadable job=%s error=%s", name, error)
@@ -470,7 +466,7 @@ class _BackgroundReader:
         """Put these jobs at the front of the queue of jobs to read."""
         if names:
             self._wanted = dict.fromkeys([*names, *self._wanted][:WANTED_MAX])
-            self._asked_at = asyncio.get_running_loop().time()
+            self._asked_at = loop_time()
             self._asked.set()
 
     def is_wanted(self, name: str) -> bool:
@@ -480,19 +476,18 @@ class _BackgroundReader:
         """Wait for more jobs to be read, and return False if the timeout expires first."""
         progressed = self._progressed
         if timeout_s > 0:
-            self._asked_at = asyncio.get_running_loop().time()
+            self._asked_at = loop_time()
             await set_within(progressed, timeout_s)
         return progressed.is_set()
 
     async def run(self) -> None:
-        loop = asyncio.get_running_loop()
         while True:
             await self._asked.wait()
             batch = list(islice(self._wanted, AT_ONCE_MAX))
             await self._read(batch)
             for name in batch:
                 self._wanted.pop(name, None)
-            if not self._wanted or loop.time() > self._asked_at + UNWATCHED_S:
+            if not self._wanted or loop_time() > self._asked_at + UNWATCHED_S:
                 self._wanted = {}
                 self._asked.clear()
             self._progressed.set()

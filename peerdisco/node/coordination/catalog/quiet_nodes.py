@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from peerdisco.node.coordination import calls
 from peerdisco.node.coordination.ports import Ports
 from peerdisco.node.coordination.state.status_messages import JobSummaries
-from peerdisco_common.background import Spawn, background
+from peerdisco_common.background import Spawn, background, loop_time
 from peerdisco_common.codec import BadMessage
 from peerdisco_dht.calls import NOTHING
 
@@ -51,7 +51,7 @@ class QuietNodes:
 
         Calling this also keeps the long-polling calls to those nodes going.
         """
-        self._asked_at = asyncio.get_running_loop().time()
+        self._asked_at = loop_time()
         return dict.fromkeys(self._quiet, QUIET)
 
     def watch(self, nodes: Iterable[str]) -> None:
@@ -63,9 +63,8 @@ class QuietNodes:
 
     async def _wait(self, node: str) -> None:
         rpc = self._ports.rpc
-        now = asyncio.get_running_loop().time
         with contextlib.suppress(OSError, BadMessage):
-            while now() < self._asked_at + UNWATCHED_S:
+            while loop_time() < self._asked_at + UNWATCHED_S:
                 if await calls.call(rpc, node, calls.AWAIT_LIST, NOTHING, self._timeout_s) != QUIET:
                     break
         del self._quiet[node]

@@ -7,8 +7,9 @@ job.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from urllib.parse import unquote
+
+import msgspec
 
 from peerdisco import jobpack
 from peerdisco.node.coordination.catalog.listing import blobs_of
@@ -36,8 +37,7 @@ DELETED_WITH_JOB = (OOB_TAG, JOB_TAG, INPUT_TAG)
 """The prefixes of the tags that a purge deletes."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Dependencies:
+class _Dependencies(msgspec.Struct, frozen=True):
     """The jobs and blobs that one job depends on.
 
     The blobs are those inputs that the job did not upload itself.

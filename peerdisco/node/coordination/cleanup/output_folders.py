@@ -90,11 +90,10 @@ class OutputFolders:
 
     async def _ask(self, spec: JobSpec, request: Discard) -> None:
         members = self._ports.members
-        me = self._ports.me
         need = resources_of(spec, len(spec.stages) - 2)
         suitable = filter_suitable(need, members.alive(), members.capacities())
-        nodes = members.usable(suitable) or [me]
-        for node in sorted(nodes, key=lambda node: node != me)[:NODES_MAX]:
+        nodes = members.usable(suitable) or [self._ports.me]
+        for node in sorted(nodes, key=lambda node: node != self._ports.me)[:NODES_MAX]:
             with suppress(OSError, BadMessage):
                 response = await calls.call(self._ports.rpc, node, calls.DISCARD, request, CALL_S)
                 if response.code is ResponseCode.OK:

@@ -12,6 +12,8 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
+import msgspec
+
 from peerdisco.node.coordination.catalog.archive import named_at
 from peerdisco.node.coordination.catalog.listing import MISSING
 from peerdisco.node.coordination.cleanup.needed import Needed
@@ -21,6 +23,7 @@ from peerdisco.node.coordination.jobs import Jobs
 from peerdisco.node.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.status_messages import ListedJob
+from peerdisco_common.background import loop_time
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_common.display import moment
 from peerdisco_common.rest.space import PURGES_MAX
@@ -105,8 +108,7 @@ class RetentionState(Message, frozen=True, array_like=True):
     doubted_until: float = 0.0
 
 
-@dataclass(slots=True)
-class _Tally:
+class _Tally(msgspec.Struct):
     purged: int = 0
     spared: int = 0
 
@@ -161,11 +163,10 @@ class Retention:
         return linked | await needed.by_jobs([name for name in names if name not in linked])
 
     async def run(self) -> None:
-        loop = asyncio.get_running_loop()
         pause_s = 0.0
         while True:
             await asyncio.sleep(max(self._config.sweep_interval_s, pause_s))
-            began = loop.time()
+            began = loop_time()
             has_work = False
             try:
                 is_first = self._is_first()
@@ -179,7 +180,7 @@ class Retention:
                 logger.info("event=retention_unknown error=%s", error)
             # Only back off when idle. Otherwise, each pause would leave more for the next sweep.
             factor = 1 if has_work else PAUSE_SHARE
-            pause_s = min(factor * (loop.time() - began), PAUSE_S_MAX)
+            pause_s = min(factor * (loop_time() - began), PAUSE_S_MAX)
 
     async def sweep(self) -> bool:
         """Purge the jobs that the retention policy has expired, and record the outcome.
@@ -187,11 +188,10 @@ class Retention:
         Returns True if any job was purged, or if a problem prevented the purging.
         """
         state = await self.state()
-        loop = asyncio.get_running_loop()
         if state.limits == OFF:
             return False
         now = self._ports.wall_time()
-        began = loop.time()
+        began = loop_time()
         doubted_until = _find_pause_end(state, now, self._config.sweep_interval_s)
         tally = _Tally()
         problem = ""
@@ -203,7 +203,7 @@ class Retention:
             logger.warning("event=retention_postponed reason=%s", problem)
         # Advance by the monotonic clock, so that the next sweep notices if the wall clock jumped
         # during this one.
-        ended_at = now + loop.time() - began
+        ended_at = now + loop_time() - began
         new = RetentionState(
             limits=state.limits,
             seen_at=ended_at,

@@ -307,8 +307,7 @@ def _find_heavy_key(state: JobState, stage: int) -> tuple[str, int, float]:
     keys = state.history.heavy_keys.get(stage - 1)
     if not keys or stage >= len(state.stages) or state.grouping(stage) is Grouping.SPLIT:
         return "", 0, 0.0
-    tasks = state.stages[stage].tasks
-    if any(task.share != WHOLE for task in tasks):
+    if any(task.share != WHOLE for task in state.stages[stage].tasks):
         return "", 0, 0.0
     key, records = keys[0]
     return key, records, records / max(1, records, state.totals(stage - 1).records_out)

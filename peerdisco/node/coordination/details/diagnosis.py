@@ -17,6 +17,7 @@ from peerdisco.node.coordination.state.status_messages import AttemptState
 from peerdisco.spec.reports.timing import MICROSECONDS, Timing
 from peerdisco.spec.shuffle.sampling import STAGE_NAMES
 from peerdisco.spec.writing.written_output import COMMIT
+from peerdisco_common.grouping import group_pairs
 from peerdisco_common.plural import plural
 from peerdisco_common.rest.tasks import Cause
 from peerdisco_common.units import span as duration
@@ -284,9 +285,7 @@ class _StageAnalysis:
         done = [
             span for span in self._good_spans if span.state is AttemptState.DONE and span.timing
         ]
-        paces: dict[str, list[float]] = {}
-        for span in done:
-            paces.setdefault(span.node, []).append(self._per_record_s(span))
+        paces = group_pairs((span.node, self._per_record_s(span)) for span in done)
         suspect = max(paces, key=lambda node: median(paces[node]), default="")
         suspect_spans = [span for span in done if span.node == suspect]
         other_spans = [span for span in done if span.node != suspect]

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from peerdisco.node.coordination.details.messages import Span
 from peerdisco.node.coordination.state.status_messages import AttemptState
+from peerdisco_common.grouping import group_by
 
 SPANS_MAX = 3000
 """The maximum number of spans across all nodes. It is exceeded if there are very many lanes."""
@@ -88,9 +89,7 @@ def merge_across_lanes(spans: Iterable[Span]) -> Iterator[list[Span]]:
     The nodes share a limit of SPANS_MAX bars. Only bars with the same stage and state are merged,
     so a node may exceed its share slightly.
     """
-    by_node: dict[str, list[Span]] = {}
-    for span in spans:
-        by_node.setdefault(span.node, []).append(span)
+    by_node = group_by(spans, lambda span: span.node)
     for node_spans in by_node.values():
         step = math.ceil(len(node_spans) * len(by_node) / SPANS_MAX)
         node_spans.sort(key=attrgetter("stage", "state", "since"))

@@ -70,9 +70,12 @@ class DetailReader:
                 decoded[block] = decode(blocks[block], tuple[TaskDetail, ...])
             return decoded[block][index]
 
-        task_count = archive.survey.stages[request.stage].tasks
         return build_task_page(
-            request, archive.survey, running=(), task_count=task_count, read_task=read_task
+            request,
+            archive.survey,
+            running=(),
+            task_count=archive.survey.stages[request.stage].tasks,
+            read_task=read_task,
         )
 
     async def stack(self, job: str, node: str, attempt: int) -> str:

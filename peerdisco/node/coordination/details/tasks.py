@@ -127,8 +127,7 @@ def _describe_inputs(state: JobState, stage: int, task: JobTask) -> tuple[str, i
     grouping = state.grouping(stage)
     count = len(state.stages[stage - 1].tasks) if grouping in READING_ALL else len(task.sources)
     if grouping is Grouping.SPLIT:
-        description = f"{previous_name} {task.sources[0][0]}" if count else ""
-        return description, count
+        return f"{previous_name} {task.sources[0][0]}" if count else "", count
     has_label = grouping in (Grouping.GROUP_LABEL, Grouping.GROUP_NODE_LABEL)
     low, high = task.label_range
     if state.stage_specs[stage].sides:

@@ -19,10 +19,9 @@ fails, or this node loses the leadership. Its successor continues from the log.
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Iterator, Sequence
-from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 
+import msgspec
 from msgspec.structs import replace
 
 from peerdisco.node.coordination import calls
@@ -82,6 +81,7 @@ from peerdisco_common.background import (
     Spawn,
     background,
     loop_time,
+    set_within,
     try_set_exception,
     try_set_result,
 )
@@ -109,8 +109,7 @@ class Deposed(Exception):
     """
 
 
-@dataclass(slots=True)
-class _WaitingHeartbeat:
+class _WaitingHeartbeat(msgspec.Struct):
     """A heartbeat whose handler waits for the next scheduling step to produce its response."""
 
     session: str
@@ -199,15 +198,12 @@ class Coordinator:
         The first tasks can then be assigned in the same Raft commit as the submission. A small job
         may even finish on this node before that commit (`scheduling/commit_batcher.py`).
         """
-        me = self._ports.me
-        await self._offer(me, self._group.voters, core)
+        await self._offer(self._ports.me, self._group.voters, core)
         if core.readiness.has_requirements:  # The node first checks its libraries.
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self._config.run_ahead_s):
-                    await self._heartbeat_received.wait()
+            await set_within(self._heartbeat_received, self._config.run_ahead_s)
             return
         for _ in range(OWN_STEPS_MAX):
-            if me in self._waiting_heartbeats:
+            if self._ports.me in self._waiting_heartbeats:
                 return
             await asyncio.sleep(0)
 
@@ -245,11 +241,10 @@ class Coordinator:
 
     async def wait_until_resumable(self) -> Nothing:
         """Wait until the ended job's finished tasks are saved for resuming. Raises Deposed."""
-        finalizer = self._finalizer
         await self._wait_until(
-            lambda: finalizer.has_saved_tasks, loop_time() + self._config.settle_s
+            lambda: self._finalizer.has_saved_tasks, loop_time() + self._config.settle_s
         )
-        if not finalizer.has_saved_tasks:
+        if not self._finalizer.has_saved_tasks:
             raise Deposed("the job's finished tasks are not stored yet")
         return NOTHING
 
@@ -424,8 +419,7 @@ class Coordinator:
             remaining_s = deadline - loop_time()
             if remaining_s <= 0:
                 return
-            has_changed = await self._changed.wait(remaining_s)
-            if not has_changed:
+            if not await self._changed.wait(remaining_s):
                 return
 
     def view(self) -> JobStatus:

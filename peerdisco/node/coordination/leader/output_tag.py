@@ -37,8 +37,7 @@ async def replace_output_tag(state: JobState, ports: Ports) -> TaskError | None:
     the same id. Looking for the job's files in the tag would not prove whether the update was made,
     because another job may have replaced those files.
     """
-    spec = state.spec
-    assert spec is not None
+    spec = state.submitted_spec
     written = list_written_blobs(state.stages[-2])
     committed = list_written_blobs(state.stages[-1])
     urls = [part.urls[0] for part in final_parts(written, committed)]
@@ -81,8 +80,7 @@ async def _compare_and_swap(
     The version check ensures that no concurrent write is lost, and that the write was validated
     against the entries that it actually replaces.
     """
-    spec = state.spec
-    assert spec is not None
+    spec = state.submitted_spec
     tag = tag_name(spec.output)
     tags = ports.tags
     for attempt in range(RACES_MAX):
@@ -117,8 +115,7 @@ async def _replace_plainly(
     tags: Tags, state: JobState, names: Sequence[str], entries: Entries
 ) -> None:
     """Replace all entries of the tag. A guarded write replaces only a version that it checked."""
-    spec = state.spec
-    assert spec is not None
+    spec = state.submitted_spec
     tag = tag_name(spec.output)
     for _ in range(RACES_MAX):
         version, present = await tags.entries(tag) if spec.output_guard else (0, ())
@@ -162,8 +159,7 @@ async def _has_written(tags: Tags, name: str, job: str) -> bool:
 async def _replace_entries(
     tags: Tags, state: JobState, entries: Entries, version: int | None, session: str
 ) -> None:
-    spec = state.spec
-    assert spec is not None
+    spec = state.submitted_spec
     await tags.replace(
         tag_name(spec.output),
         entries,

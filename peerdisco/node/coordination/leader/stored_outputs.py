@@ -19,7 +19,7 @@ from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.output_cache.names import cache_tag, resume_tag
 from peerdisco.node.runner.stamps import Stamp
 from peerdisco.spec.messages.task_messages import ErrorKind, StoredTask, TaskError
-from peerdisco_common.background import each
+from peerdisco_common.background import each, loop_time
 from peerdisco_common.codec import BadMessage
 from peerdisco_dht.pacing import in_steps
 
@@ -84,14 +84,13 @@ class StoredOutputs:
 
     async def _retry[T](self, operation: Callable[[], Awaitable[T]]) -> T:
         """Retry a storage operation for up to `resolve_timeout_s`, then raise its last error."""
-        loop = asyncio.get_running_loop()
         backoff = self._config.backoff()
-        deadline = loop.time() + self._config.resolve_timeout_s
+        deadline = loop_time() + self._config.resolve_timeout_s
         while True:
             try:
                 return await operation()
             except STORAGE_ERRORS as error:
-                if loop.time() >= deadline:
+                if loop_time() >= deadline:
                     raise
                 logger.info("event=entries_unavailable error=%s", error)
             await asyncio.sleep(backoff.next())

@@ -23,7 +23,7 @@ from peerdisco.node.coordination.state.bundles import (
 from peerdisco.node.coordination.state.tasks import StageState
 from peerdisco.node.runner.shuffle.client import decode_summed
 from peerdisco.spec.messages.bundle_messages import Sums
-from peerdisco_common.background import Spawn
+from peerdisco_common.background import Spawn, loop_time
 
 logger = logging.getLogger(__name__)
 
@@ -112,11 +112,10 @@ class _SummingRound:
         async with self._cpu_lock:
             members = list_members(producers)
             await asyncio.sleep(0)
-        loop = asyncio.get_running_loop()
         backoff = self._config.backoff()
-        deadline = loop.time() + self._config.sum_timeout_s
+        deadline = loop_time() + self._config.sum_timeout_s
         # Once any task is lost, the totals will be discarded, so there is no point in retrying.
-        while loop.time() < deadline and not self.lost:
+        while loop_time() < deadline and not self.lost:
             try:
                 response = await self._ports.execution.shuffle.sum(node, members)
                 async with self._cpu_lock:
@@ -129,7 +128,7 @@ class _SummingRound:
                 await asyncio.sleep(backoff.next())
             else:
                 return
-        if loop.time() >= deadline:
+        if loop_time() >= deadline:
             self.lost += (member.task for member in members)
 
     def _add(self, sums: Sums) -> None:

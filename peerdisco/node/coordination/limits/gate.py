@@ -19,7 +19,8 @@ This module is pure.
 import math
 from collections import deque
 from collections.abc import Container
-from dataclasses import dataclass
+
+import msgspec
 
 from peerdisco.node.coordination.limits.health import Health
 from peerdisco.node.coordination.limits.throttle import Throttle
@@ -39,8 +40,7 @@ RATE_SAMPLES = 10
 """The number of samples over which the displayed call rates are averaged."""
 
 
-@dataclass(slots=True)
-class Account:
+class Account(msgspec.Struct):
     """The share of a function's concurrency limit and call budget that one task holds.
 
     Attributes:

@@ -16,11 +16,10 @@ If task A is lost instead, its claims are released, and task B receives CALL.
 
 import asyncio
 import math
-from collections import defaultdict
 from collections.abc import Callable, Collection, Hashable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 
+import msgspec
 from msgspec.structs import replace
 
 from peerdisco.node.coordination.limits.index import Place, ResultIndex
@@ -36,6 +35,7 @@ from peerdisco.spec.calls.call_limits import (
 from peerdisco.spec.calls.remembered import HEAD, Listing, MemoStore
 from peerdisco_common.background import each
 from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.grouping import group_pairs
 from peerdisco_dht import Denied
 
 GATHER_S = 0.02
@@ -53,8 +53,7 @@ class Unusable(Exception):
     """Raised if the stored results cannot be used for this function. Users see the message."""
 
 
-@dataclass(slots=True)
-class _Submission:
+class _Submission(msgspec.Struct):
     """One request's memoized results, waiting to be written together with other requests'.
 
     After the write, `written` contains the results that were stored for all of those requests.
@@ -189,10 +188,11 @@ class RememberedResults:
                 self._index.keep(tuple(run for run in self._index.sizes if run not in missing))
                 self._warn_of_loss()
         self.is_loaded.set()
-        tiers = defaultdict(list)
-        for name, size in self._index.sizes.items():
-            if size < MERGED_BYTES_MAX:
-                tiers[int(math.log(size, MERGED_RUNS))].append((name, size))
+        tiers = group_pairs(
+            (int(math.log(size, MERGED_RUNS)), (name, size))
+            for name, size in self._index.sizes.items()
+            if size < MERGED_BYTES_MAX
+        )
         due = next((tier[:MERGED_RUNS] for tier in tiers.values() if len(tier) >= MERGED_RUNS), ())
         if due:
             run = remembered.merge_runs([await self._fetch(name, 0, size) for name, size in due])

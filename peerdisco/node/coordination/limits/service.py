@@ -173,8 +173,12 @@ class CallService:
             return grant, now
         task = (request.step, attempt)
         is_open = now >= gate.opens_at
-        has_new_keys = supports(self._core.draft.wire, Feature.PORTABLE_KEYS)
-        claims, places = results.claim(task, request, may_call=is_open, has_new_keys=has_new_keys)
+        claims, places = results.claim(
+            task,
+            request,
+            may_call=is_open,
+            has_new_keys=supports(self._core.draft.wire, Feature.PORTABLE_KEYS),
+        )
         grant = gate.grant(attempt, request, claims.count(Claim.CALL), now)
         await self._reserve(gate)
         if request.is_last:

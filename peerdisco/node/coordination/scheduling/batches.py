@@ -95,12 +95,11 @@ class BatchCutter:
     """
 
     def __init__(self, draft: JobState) -> None:
-        assert draft.spec is not None
         assert draft.items is not None
         self._draft = draft
-        self._spec = draft.spec
+        self._spec = draft.submitted_spec
         self._items = draft.items
-        limits = draft.spec.calls.get(0)
+        limits = draft.submitted_spec.calls.get(0)
         self._concurrency = limits.concurrency if limits else 0
         self._items_per_call = max(1, limits.batch_size) if limits else 1
         self._gaps: list[_Gap] = []
@@ -227,8 +226,7 @@ class BatchCutter:
         wanted = min(1 + len(nodes) // NODES_PER_READY, READY_MAX) - waiting
         batches: list[Input] = []
         while self._gaps and len(batches) < wanted:
-            size = self._choose_size(self._estimate_parallelism(nodes))
-            batches.append(self._cut(size))
+            batches.append(self._cut(self._choose_size(self._estimate_parallelism(nodes))))
         return tuple(batches)
 
     def make_batch(self, task: int) -> ItemBatch:

@@ -60,8 +60,7 @@ class JobDefaults:
         """Return a copy of `options` in which unset options have these defaults."""
         values = {field.name: getattr(self, field.name) for field in fields(self)}
         missing = {name: value for name, value in values.items() if getattr(options, name) is None}
-        is_default = bool(missing.get("memory_bytes"))
-        return replace(options, **missing, has_default_memory=is_default)
+        return replace(options, **missing, has_default_memory=bool(missing.get("memory_bytes")))
 
 
 @dataclass(frozen=True, slots=True)

@@ -150,8 +150,7 @@ class CoordinatorCore:
         """
         if self.has_ended:
             return 0
-        stages = range(len(self.draft.stages))
-        waiting = sum(count_waiting(self.draft, stage) for stage in stages)
+        waiting = sum(count_waiting(self.draft, stage) for stage in range(len(self.draft.stages)))
         cutter = self._context.cutter
         return waiting + (0 if cutter is None else cutter.estimate_uncut_batches())
 

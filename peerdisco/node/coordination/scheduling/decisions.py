@@ -3,15 +3,14 @@
 This module is pure.
 """
 
-from dataclasses import dataclass
+import msgspec
 
 from peerdisco.node.coordination.state.log_events import LogEvent
 from peerdisco.node.coordination.state.messages import HeartbeatResponse
 from peerdisco.node.coordination.state.tasks import TaskKey
 
 
-@dataclass(frozen=True, slots=True)
-class Choice:
+class Choice(msgspec.Struct, frozen=True):
     """The result of choosing a task for a node.
 
     Attributes:
@@ -26,8 +25,7 @@ class Choice:
     again_at: float | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class DueResponse:
+class DueResponse(msgspec.Struct, frozen=True):
     """A response to a heartbeat. Send it only after the scheduling step's events are committed."""
 
     node: str
@@ -36,8 +34,7 @@ class DueResponse:
     response: HeartbeatResponse
 
 
-@dataclass(frozen=True, slots=True)
-class Decisions:
+class Decisions(msgspec.Struct, frozen=True):
     """The result of one scheduling step: events to commit, and messages to send to nodes.
 
     Attributes:

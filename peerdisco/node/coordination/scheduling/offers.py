@@ -5,8 +5,9 @@ module is pure.
 """
 
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
 from zlib import crc32
+
+import msgspec
 
 from peerdisco.messages import Resources
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
@@ -25,8 +26,7 @@ would keep it from working.
 """
 
 
-@dataclass(slots=True)
-class Peer:
+class Peer(msgspec.Struct):
     """What a coordinator knows about its exchanges with one node.
 
     Attributes:

@@ -34,8 +34,9 @@ def advance_job(context: Context, now: float) -> None:
         context.reset_trackers()
         advance_job(context, now)
     elif draft.complete and not draft.keeps_results:
-        results = list_results(draft)
-        context.record(JobEnded(JobPhase.READY, results=results, error=None, at=context.wall))
+        context.record(
+            JobEnded(JobPhase.READY, results=list_results(draft), error=None, at=context.wall)
+        )
 
 
 def cut_batches(context: Context, now: float) -> None:

@@ -18,6 +18,7 @@ from peerdisco.spec.reports.library_notes import (
     remedy,
     versions_warning,
 )
+from peerdisco_common.grouping import group_pairs
 
 NODE_EVENTS_MAX = 100
 """The maximum number of events about individual nodes. More would crowd out all other events."""
@@ -89,9 +90,9 @@ class ReadinessEvents:
 
     def explain_inability(self, reports: Mapping[str, Readiness]) -> str:
         """Explain why these nodes cannot run the job, grouped by reason, and suggest a remedy."""
-        nodes_by_reason: dict[tuple[str, tuple[str, ...]], list[str]] = {}
-        for node, report in reports.items():
-            nodes_by_reason.setdefault((report.text, report.missing), []).append(node)
+        nodes_by_reason = group_pairs(
+            ((report.text, report.missing), node) for node, report in reports.items()
+        )
         reasons = []
         for (text, missing), nodes in list(nodes_by_reason.items())[:REASONS_SHOWN_MAX]:
             names = self.format_names(nodes)

@@ -18,9 +18,10 @@ Two kinds of retry are *urgent*, and go before the tasks that have never run:
 
 from collections import Counter
 from collections.abc import Collection
-from dataclasses import dataclass
 from heapq import heappop, heappush
 from itertools import islice
+
+import msgspec
 
 from peerdisco.node.coordination.scheduling.config import SchedulerConfig
 from peerdisco.node.coordination.scheduling.locality import Locality
@@ -39,8 +40,7 @@ PROVEN_FAILURES_MAX = 2
 """A node on which a task has failed this often may have broken since it finished other tasks."""
 
 
-@dataclass(frozen=True, slots=True)
-class Wait:
+class Wait(msgspec.Struct, frozen=True):
     """Describes a task's wait for its next attempt.
 
     Attributes:

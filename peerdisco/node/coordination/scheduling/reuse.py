@@ -77,8 +77,7 @@ class Reusable:
         if key is None:
             return None, None
         stage = task[0]
-        spec = self._draft.spec
-        assert spec is not None
+        spec = self._draft.submitted_spec
         stored = self._find_stored(stage, key)
         cached = self._cached or ()
         if stage >= len(cached):
@@ -126,8 +125,7 @@ class Reusable:
 
     def _accepts_bad_records(self, counters: Counters) -> bool:
         """Return True unless a stored task has skipped records that this job must try again."""
-        spec = self._draft.spec
-        assert spec is not None
+        spec = self._draft.submitted_spec
         is_retry = spec.reuse is not None and spec.reuse.retries_bad_records
         if is_retry or not spec.options.max_bad_records:
             return not bad_records_in(counters)

@@ -26,8 +26,9 @@ them. That costs a little locality, but never correctness. This module is pure.
 
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Sequence
-from dataclasses import dataclass, field
 from itertools import islice
+
+import msgspec
 
 from peerdisco.messages import Input, Resources
 from peerdisco.node.coordination.scheduling.config import SchedulerConfig
@@ -51,8 +52,7 @@ from peerdisco.node.coordination.state.state import JobState
 from peerdisco.spec.calls.call_limits import PAUSED_TASKS_FACTOR
 
 
-@dataclass(slots=True)
-class _UntriedIndex:
+class _UntriedIndex(msgspec.Struct):
     """An index of a stage's tasks that have never run, by the location of their inputs.
 
     The index is filled incrementally, so that no single choice has to locate all of a stage's
@@ -66,13 +66,12 @@ class _UntriedIndex:
     """
 
     examined: int = 0
-    by_node: dict[str, deque[int]] = field(default_factory=dict)
-    anywhere: deque[int] = field(default_factory=deque)
-    waiting: deque[tuple[int, float]] = field(default_factory=deque)
+    by_node: dict[str, deque[int]] = msgspec.field(default_factory=dict)
+    anywhere: deque[int] = msgspec.field(default_factory=deque)
+    waiting: deque[tuple[int, float]] = msgspec.field(default_factory=deque)
 
 
-@dataclass(slots=True)
-class _Search:
+class _Search(msgspec.Struct):
     """The arguments and intermediate results of one call of `Scheduler.choose`.
 
     Attributes:
@@ -84,7 +83,7 @@ class _Search:
     node: str
     eligible_nodes: Collection[str]
     now: float
-    due_times: list[float] = field(default_factory=list)
+    due_times: list[float] = msgspec.field(default_factory=list)
     has_ready_task: bool = False
 
 

@@ -38,8 +38,7 @@ SAMPLES_MAX = 1000
 
 def can_speculate(state: JobState, stage: int) -> bool:
     """Return True if slow attempts of a stage may be duplicated."""
-    spec = state.spec
-    assert spec is not None
+    spec = state.submitted_spec
     if spec.stages[stage].calls:
         return False
     if spec.options.backups is not None:

@@ -16,8 +16,7 @@ from peerdisco.spec.wire_versions import Feature, supports
 
 def can_bundle_outputs(state: JobState, stage: int) -> bool:
     """Return True if the next stage could read this stage's outputs grouped by node (bundles)."""
-    assert state.spec is not None
-    is_last = stage + 1 == len(state.spec.stages)
+    is_last = stage + 1 == len(state.submitted_spec.stages)
     if is_last or state.is_final(stage) or not supports(state.wire, Feature.BUNDLES):
         return False
     return state.grouping(stage + 1) in READING_ALL and not state.is_concurrent(stage + 1)

@@ -108,8 +108,7 @@ class JobHistory:
     def add_event(self, at: float, node: str, message: str, *values: object) -> None:
         """Record an event. If `values` are given, `message` is a %-format string for them."""
         if not self.is_muted:
-            text = message % values if values else message
-            self._append(self.events, at, node, text, EVENTS_MAX)
+            self._append(self.events, at, node, message % values if values else message, EVENTS_MAX)
 
     def add_failure(self, at: float, node: str, message: str, *values: object) -> None:
         """Record an event that only later failures can push out."""

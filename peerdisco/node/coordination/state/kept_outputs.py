@@ -86,8 +86,9 @@ def addresses_of(job: str, stage: int, outputs: Iterable[KeptOutput]) -> Iterato
     files = Counter[tuple[int, int]]()
     for kept in outputs:
         label = kept.output.label
-        file = files[kept.task, label]
-        yield OutputAddress(job, stage, kept.task, label, digest=kept.digest, file=file)
+        yield OutputAddress(
+            job, stage, kept.task, label, digest=kept.digest, file=files[kept.task, label]
+        )
         if kept.digest:
             files[kept.task, label] += 1
 

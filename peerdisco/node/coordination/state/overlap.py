@@ -34,8 +34,7 @@ def list_unconfirmed(stage: StageState) -> list[int]:
 
 def is_provisional(state: JobState, number: int) -> bool:
     """Return True if a stage's finished tasks may run again with other types."""
-    stage = state.stages[number]
-    return stage.has_early_tasks or _awaits_types(state, number)
+    return state.stages[number].has_early_tasks or _awaits_types(state, number)
 
 
 def is_early(state: JobState, number: int, attempt: int) -> bool:
@@ -80,8 +79,7 @@ def estimate_stage_tasks(state: JobState, key: TaskKey) -> int:
     A growing stage does not know that number. If the stage may overlap, the result is therefore
     derived only from the task's ancestors, as if all tasks were like them.
     """
-    producers = _list_producers(state, key)
-    share = sum(producer.output_share for producer in producers)
+    share = sum(producer.output_share for producer in _list_producers(state, key))
     return max(1, round(1 / share)) if share else len(state.stages[key[0]].tasks)
 
 

@@ -14,7 +14,6 @@ module is pure.
 """
 
 from collections.abc import Hashable, Sequence
-from dataclasses import dataclass, field
 
 import msgspec
 
@@ -48,8 +47,7 @@ VOID = {
 """The field values that turn a task into a void task."""
 
 
-@dataclass(frozen=True, slots=True)
-class Revision:
+class Revision(msgspec.Struct, frozen=True):
     """The changes to a stage's tasks that are needed because the stage's inputs have changed.
 
     Inputs change when an earlier task runs again and produces different outputs.
@@ -61,10 +59,10 @@ class Revision:
         order: The numbers of all tasks except those in `void`, in the order of their inputs.
     """
 
-    outdated: dict[int, InputGroup] = field(default_factory=dict)
-    void: list[int] = field(default_factory=list)
-    added: list[InputGroup] = field(default_factory=list)
-    order: list[int] = field(default_factory=list)
+    outdated: dict[int, InputGroup] = msgspec.field(default_factory=dict)
+    void: list[int] = msgspec.field(default_factory=list)
+    added: list[InputGroup] = msgspec.field(default_factory=list)
+    order: list[int] = msgspec.field(default_factory=list)
 
 
 def plan_revision(

@@ -172,6 +172,12 @@ class JobState:
         return self.stages[-1].complete if self.stages else not self.lacks_inputs
 
     @property
+    def submitted_spec(self) -> JobSpec:
+        """The job's specification, for code that runs only after `JobSubmitted`."""
+        assert self.spec is not None
+        return self.spec
+
+    @property
     def stage_specs(self) -> tuple[StageSpec, ...]:
         """The specifications of all stages, including those that have not begun yet."""
         return self.spec.stages if self.spec is not None else ()
@@ -183,12 +189,11 @@ class JobState:
     @property
     def partitions(self) -> int:
         """The number of partitions (labels) to which the first stage may write."""
-        assert self.spec is not None
         if not self.has_auto_partitions:
-            return self.spec.partitions
+            return self.submitted_spec.partitions
         if self.reuse and self.reuse.labels:
             return self.reuse.labels
-        return count_job_labels(self.spec, len(self.inputs or ()), self.wire)
+        return count_job_labels(self.submitted_spec, len(self.inputs or ()), self.wire)
 
     @property
     def keeps_results(self) -> bool:
@@ -206,8 +211,7 @@ class JobState:
     @property
     def placed_spec(self) -> JobSpec:
         """The job's specification with automatic memory reservations added, for choosing nodes."""
-        assert self.spec is not None
-        return self.reservations.apply_to(self.spec)
+        return self.reservations.apply_to(self.submitted_spec)
 
     def resources(self, stage: int) -> Resources:
         """Return the resources that a node must reserve for the next task of a stage."""
@@ -249,8 +253,9 @@ class JobState:
 
     def is_final(self, stage: int) -> bool:
         """Return True if a stage's outputs are stored as replicated blobs, not as local files."""
-        assert self.spec is not None
-        is_last = stage == len(self.spec.stages) - 1 or self.commit.is_directly_after(stage)
+        is_last = stage == len(self.submitted_spec.stages) - 1 or self.commit.is_directly_after(
+            stage
+        )
         return is_last and not (self.temporary.is_wanted or self.sampling.is_active)
 
     def totals(self, stage: int) -> Totals:
@@ -277,8 +282,7 @@ class JobState:
         This is never allowed in a job that reuses cached outputs, because a task's cache key can
         only be computed once all of its inputs exist.
         """
-        assert self.spec is not None
-        spec = self.spec.stages[stage]
+        spec = self.submitted_spec.stages[stage]
         return stage > 0 and (spec.concurrent or spec.overlaps) and self.reuse is None
 
     def overlaps(self, stage: int) -> bool:
@@ -290,12 +294,14 @@ class JobState:
         return 0 <= stage < len(self.stages) and 0 <= task < len(self.stages[stage].tasks)
 
     def grouping(self, stage: int) -> Grouping:
-        assert self.spec is not None
-        return self.spec.stages[stage].grouping
+        return self.submitted_spec.stages[stage].grouping
 
     def stage_name(self, stage: int) -> str:
-        assert self.spec is not None
-        return STAGE_NAMES[stage] if self.sampling.is_active else self.spec.stages[stage].name
+        return (
+            STAGE_NAMES[stage]
+            if self.sampling.is_active
+            else self.submitted_spec.stages[stage].name
+        )
 
     def task_name(self, stage: int, task: int) -> str:
         return f"{self.stage_name(stage)}:{task}"

@@ -220,7 +220,6 @@ def _describe_sampling(state: JobState) -> tuple[StageStatus, ...]:
 
 
 def _describe_stage(state: JobState, number: int) -> StageStatus:
-    assert state.spec is not None
     stage = state.stages[number]
     idle = state.idle[number]
     totals = _select_totals(state, number)
@@ -251,7 +250,7 @@ def _describe_stage(state: JobState, number: int) -> StageStatus:
         if state.sampling.is_active
         else name_counters(stage.counter_names, totals.counts),
         timing=totals.timing if totals.timing.total else None,
-        description=state.spec.stages[number].description,
+        description=state.submitted_spec.stages[number].description,
         decided=describe_decisions(state, number),
         is_repeated=bool(stage.findings),
         rows=rows,

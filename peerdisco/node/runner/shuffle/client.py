@@ -92,8 +92,9 @@ class ShuffleClient:
 
         async def begin() -> tuple[bytes, Stream]:
             size = downloads.window_bytes
-            bulk_bytes = self.movers.bytes_min
-            request = ReadRequest(selection, 0, size, is_first=True, bulk_bytes=bulk_bytes)
+            request = ReadRequest(
+                selection, 0, size, is_first=True, bulk_bytes=self.movers.bytes_min
+            )
             pieces = self._exchange(node, READ_METHOD, request, downloads.turns)
             head = await _read_head(pieces)
             if not head.extents:

@@ -9,7 +9,8 @@ format.
 import asyncio
 import zlib
 from collections.abc import Sequence
-from dataclasses import dataclass
+
+import msgspec
 
 from peerdisco.machine import Disk, FileWriter, Movers
 from peerdisco.spec.messages.bundle_messages import Member
@@ -24,8 +25,7 @@ INDEXES_BYTES_MAX = 24 << 20
 """With MEMBERS_MAX, limits one merged file, because its tasks' indexes are all held in memory."""
 
 
-@dataclass(frozen=True, slots=True)
-class MergedFile:
+class MergedFile(msgspec.Struct, frozen=True):
     """A file that combines many small task outputs, grouped by the task that reads them.
 
     `places` contains one packed `PLACE` for each reading task, which locates that task's data.

@@ -11,8 +11,8 @@ import logging
 from bisect import bisect_left
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing, suppress
-from dataclasses import dataclass, field
 
+import msgspec
 from msgspec.structs import replace
 
 from peerdisco.machine import Disk
@@ -49,7 +49,7 @@ from peerdisco.spec.shuffle.output_index import (
 )
 from peerdisco.spec.shuffle.sides import Share
 from peerdisco.worker.messages import Extent
-from peerdisco_common.background import Spawn, background, set_within
+from peerdisco_common.background import Spawn, background, loop_time, set_within
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import decode, encode
 
@@ -65,13 +65,12 @@ type FindBundle = Callable[[str, int, str], Awaitable[BundleContents | None]]
 Returns None if the bundle is unknown."""
 
 
-@dataclass(slots=True)
-class Selected:
+class Selected(msgspec.Struct):
     """The list and the disk locations of the shuffle outputs that a task has requested."""
 
-    sections: list[bytes] = field(default_factory=list)
-    extents: list[Extent] = field(default_factory=list)
-    lost: list[int] = field(default_factory=list)
+    sections: list[bytes] = msgspec.field(default_factory=list)
+    extents: list[Extent] = msgspec.field(default_factory=list)
+    lost: list[int] = msgspec.field(default_factory=list)
     is_unknown: bool = False
 
     def add(self, table: bytes, extent: Extent) -> None:
@@ -95,8 +94,7 @@ class Selected:
         return Head(size, b"".join(self.sections) if with_table else b"")
 
 
-@dataclass(slots=True)
-class _Bundle:
+class _Bundle(msgspec.Struct):
     """A bundle: the shuffle outputs on this node that one stage reads.
 
     `prepared` is set once the outputs are found and merged, or are known to be missing.
@@ -108,7 +106,7 @@ class _Bundle:
     """
 
     stage: int
-    prepared: asyncio.Event = field(default_factory=asyncio.Event)
+    prepared: asyncio.Event = msgspec.field(default_factory=asyncio.Event)
     preparing: asyncio.Future[None] | None = None
     starts: Sequence[int] = ()
     groups: list[tuple[Sequence[Member], MergedFile | None]] | None = None
@@ -244,13 +242,12 @@ class ShuffleServer:
 
         The messages keep the requesting node from timing out.
         """
-        loop = asyncio.get_running_loop()
-        since = loop.time()
+        since = loop_time()
         async with aclosing(steps):
             async for _ in steps:
-                if loop.time() - since >= self._keepalive_s:
+                if loop_time() - since >= self._keepalive_s:
                     yield WORKING
-                    since = loop.time()
+                    since = loop_time()
 
     async def _select(self, request: ReadRequest, selected: Selected) -> AsyncGenerator[None]:
         """Find the requested shuffle outputs on disk, and add their locations to `selected`.

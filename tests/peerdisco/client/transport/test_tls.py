@@ -34,7 +34,7 @@ def address(whole_node, secret, monkeypatch):
     """A node that requires TLS and a token."""
     authority = authority_certificate(secret).public_bytes(Encoding.PEM)
     monkeypatch.setattr(whole_node.node.api.cluster, "authority_pem", authority)
-    context = whole_node.node._security.browser_context(["127.0.0.1"])
+    context = whole_node.node.security.browser_context(["127.0.0.1"])
     policy = by_token(lambda token: Access.ADMIN if token == "good" else Access.PUBLIC)
     with whole_node.serving(whole_node.app(authorize=policy), context=context) as bound:
         yield parse_target(bound).addresses[0]

@@ -227,7 +227,7 @@ def secure(node, monkeypatch):
     monkeypatch.setattr(
         node.node.api.cluster, "authority_pem", authority.public_bytes(Encoding.PEM)
     )
-    context = node.node._security.browser_context(["127.0.0.1"])
+    context = node.node.security.browser_context(["127.0.0.1"])
     policy = by_token(lambda token: Access.ADMIN if token == "good" else Access.PUBLIC)
     with node.serving(node.app(authorize=policy), context=context) as address:
         yield f"pdc1.{fingerprint(authority.public_bytes(Encoding.DER))}.good@{address}"

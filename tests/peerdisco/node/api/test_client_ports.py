@@ -35,7 +35,7 @@ async def ports(whole_node, disco_clients):
         disco_clients=disco_clients,
         trusts_local_users=False,
     )
-    access = ClientAccess(node._machine, config, node.identity.secret, node.access.tokens)
+    access = ClientAccess(node.machine, config, node.identity.secret, node.access.tokens)
     listening = serve_client_ports(node.api, config, [NETWORK], access, None)
     whole_node.do(listening.__aenter__)
     try:

@@ -306,7 +306,9 @@ async def test_the_client_file_is_renewed(whole_node, cluster, tmp_path, monkeyp
     node = SimpleNamespace(
         config=replace(whole_node.node.config, http_host="192.0.2.1"),
         access=access,
-        client_string=lambda grant="": grant or access.issue("client", 3600)[0],
+        invitations=SimpleNamespace(
+            client_string=lambda grant="": grant or access.issue("client", 3600)[0]
+        ),
     )
     with client_file.maintain_client_file(tmp_path) as start:
         start(node)

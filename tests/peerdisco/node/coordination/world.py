@@ -371,7 +371,7 @@ class Loss:
 
 
 class Node:
-    """One start of a node, wired as in `peerdisco/node/node.py`.
+    """One start of a node, wired as in `peerdisco/node/assembly.py`.
 
     The test can await the methods of `jobs`, `listing`, `outputs` and `details`; see `remote`.
     """

@@ -121,7 +121,7 @@ async def test_a_job_on_two_nodes_counts_exactly_and_leaves_nothing(world):
         counts.update(dict(await world.results(outcome)))
         assert [label] == [output.label for output in outcome.outputs]
     assert counts == {word: 2 * count for word, count in Counter(TEXT.split()).items()}
-    assert await one.runner.jobs() == ["job@1"]
+    assert await one.runner.files.jobs() == ["job@1"]
     for node in (one, two):
         await node.runner.forget("job@1")
     await until(lambda: files_of(one) == files_of(two) == [])
@@ -336,9 +336,9 @@ async def test_a_job_whose_files_could_not_be_deleted_stays_listed(world):
     with pytest.raises(OSError, match="Too many"):
         await node.runner.forget("job@1")
     node.disk.before_step, node.disk.faults.write_error = None, 0
-    assert await node.runner.jobs() == ["job@1"]
+    assert await node.runner.files.jobs() == ["job@1"]
     await node.runner.forget("job@1")
-    assert (await node.runner.jobs(), files_of(node)) == ([], [])
+    assert (await node.runner.files.jobs(), files_of(node)) == ([], [])
 
 
 async def test_a_missing_pack_is_an_input_error(world):

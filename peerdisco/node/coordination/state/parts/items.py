@@ -100,16 +100,17 @@ class Items(msgspec.Struct, array_like=True):
     def record_batch(self, first: int, outcome: Finished) -> None:
         """Record the results of a batch that starts at the item `first`."""
         output = outcome.outputs[0]
-        batch = DoneBatch(
-            first=first,
-            count=outcome.records_in,
-            url=output.url,
-            work_s=outcome.work_s,
-            size=output.size,
-            failed=outcome.failed_items,
-            has_files=bool(outcome.side_results and outcome.side_results.files),
+        self.done.append(
+            DoneBatch(
+                first=first,
+                count=outcome.records_in,
+                url=output.url,
+                work_s=outcome.work_s,
+                size=output.size,
+                failed=outcome.failed_items,
+                has_files=bool(outcome.side_results and outcome.side_results.files),
+            )
         )
-        self.done.append(batch)
 
     def describe_first_failures(self, errors: Sequence[ErrorGroup]) -> str:
         """Return a warning if the job's first items all failed in the same way, or else ""."""

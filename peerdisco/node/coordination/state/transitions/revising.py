@@ -146,8 +146,15 @@ def undo_task(state: JobState, key: TaskKey, at: float) -> None:
         state.stages[stage].skipped -= 1
         state.failed_inputs.remove()
     if state.task(key).done:
-        past = tuple(map(mark_discarded, state.task(key).past))
-        change_task(state, *key, done=False, available=False, outputs=(), holder="", past=past)
+        change_task(
+            state,
+            *key,
+            done=False,
+            available=False,
+            outputs=(),
+            holder="",
+            past=tuple(map(mark_discarded, state.task(key).past)),
+        )
         state.stages[stage].done -= 1
         state.idle[stage].put_back(number)
 

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from peerdisco.messages import WIRE, Block, Input
-from peerdisco.node.coordination.agent.agent import Agent
+from peerdisco.node.coordination.agent.demand import Demand
 from peerdisco.node.coordination.scheduling.config import Policy
 from peerdisco.node.coordination.state.messages import (
     Heartbeat,
@@ -337,14 +337,14 @@ async def test_a_job_that_was_out_of_reach_for_long_is_taken_up_again(world):
 async def test_the_end_of_a_task_does_not_wake_every_waiting_job(world, monkeypatch):
     """Regression: each of 1,000 queued jobs looked at all others, which took over a second."""
     looks = 0
-    share = Agent._count_attempts_to_request
+    share = Demand.count_attempts_to_request
 
     def look(self, job):
         nonlocal looks
         looks += 1
         return share(self, job)
 
-    monkeypatch.setattr(Agent, "_count_attempts_to_request", look)
+    monkeypatch.setattr(Demand, "count_attempts_to_request", look)
     await world.start("n0", slots=1)
     boss = await play(world)
     boss.work = {f"job-{number}": 1 for number in range(60)}

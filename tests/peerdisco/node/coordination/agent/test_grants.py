@@ -76,13 +76,13 @@ async def test_a_statement_leaves_the_slots_that_are_saved_for_a_wide_task(site)
 async def test_a_statement_leaves_the_slots_that_another_job_is_requesting(site):
     await site.start("n0", 4)
     agent = site.world.nodes["n0"].coordination.agent
-    send = agent._heartbeat
+    send = agent._heartbeats._heartbeat
 
     async def send_slowly(job, slots):
         await asyncio.sleep(3 if job.name == "other" else 0)
         await send(job, slots)
 
-    agent._heartbeat = send_slowly
+    agent._heartbeats._heartbeat = send_slowly
     site.seconds |= {"first": 10, "other": LONG_S}
     await site.submit("first", 3, backups=False)
     await asyncio.sleep(9)
@@ -109,7 +109,7 @@ async def test_heartbeats_count_granted_slots_as_lost_to_other_jobs(site):
     await site.submit("other", 4)
     await asyncio.sleep(1)
     agent = site.world.nodes["n0"].coordination.agent
-    assert agent._build_heartbeat(agent._jobs["other"], 0).others == 4
+    assert agent._heartbeats._build_heartbeat(agent._jobs["other"], 0).others == 4
 
 
 @pytest.mark.parametrize("slots", [2, 6])
