@@ -239,7 +239,7 @@ def test_status_names_secrets_and_programs_that_will_fail(cluster, nodes, run, t
     cluster.secrets.set("SHOP", "value")
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(jobpack, "PYTHON", "3.9")
-        patch.setattr("peerdisco.node.node.facts_of_workers", lambda members: [])
+        patch.setattr("peerdisco.node.assembly.facts_of_workers", lambda members: [])
         for node in nodes:
             patch.setattr(node.node._secrets, "_cipher", AESGCM(bytes(32)))
         wait_until(lambda: "schedules need: load" in run("status").output, "the hazards")

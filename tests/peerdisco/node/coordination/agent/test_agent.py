@@ -427,10 +427,10 @@ async def test_a_node_gains_and_loses_slots_amid_a_job(world):
     await boss.offer("n0", "a")
     await world.until(lambda: len(ran(world)) == 1)
     node.execution.slots = 3
-    node.coordination.agent.adapt()
+    node.coordination.agent.demand.adapt()
     await world.until(lambda: len(ran(world)) == 3)
     node.execution.slots = 1
-    node.coordination.agent.adapt()
+    node.coordination.agent.demand.adapt()
     second = world.gates["map"] = asyncio.Event()
     first.set()
     await world.until(lambda: len(ran(world)) == 4)

@@ -118,7 +118,7 @@ async def test_a_killed_statement_frees_its_slots_on_a_node_that_was_resized(sit
     await start_statement(site)
     node = site.world.nodes["n0"]
     node.execution.slots = slots
-    node.machine.loop.call_soon(node.coordination.agent.adapt)
+    node.machine.loop.call_soon(node.coordination.agent.demand.adapt)
     await node.jobs.kill("statement")
     await site.submit("other", 20, backups=False)
     await site.ready("other")

@@ -260,7 +260,7 @@ async def test_a_node_full_of_long_tasks_stops_taking_attempts_that_it_cannot_be
     await site.submit("long", tasks, backups=False)
     await asyncio.sleep(5)
     site.world.nodes["n0"].execution.slots = 1
-    site.world.nodes["n0"].coordination.agent.adapt()
+    site.world.nodes["n0"].coordination.agent.demand.adapt()
     await site.submit("next", 1, backups=False)
     await site.ready("next")
     assert site.of("next")[0].task.attempt <= 2
