@@ -3,7 +3,7 @@
 This is internal. `spec/shuffle/contributions.py` explains contributions.
 """
 
-from collections.abc import Hashable, Iterator
+from collections.abc import Hashable, Iterator, Mapping
 
 from peerdisco.functions.task import KEY, KEYS_MAX, SIDE_BYTES_MAX, Task
 from peerdisco.spec.running_task import RUNNING, TaskFacts
@@ -62,8 +62,7 @@ def contributions(name: str) -> Iterator[bytes]:
     if (name, summary.version) in prefetched:
         yield prefetched.pop((name, summary.version))
         return
-    for place in range(summary.count):
-        results = RUNNING.ask(Wanted(name, summary.version, place).key)
+    for results in fetch_contributions(name):
         # The contributions of one task arrive together, and a star join needs all of them.
         for other in _facts().contributed if summary.count == 1 else ():
             if (
@@ -73,6 +72,13 @@ def contributions(name: str) -> Iterator[bytes]:
             ):
                 prefetched[other.name, other.version] = results[MARK + other.name]
         yield results[MARK + name]
+
+
+def fetch_contributions(name: str) -> Iterator[Mapping[str, bytes]]:
+    """Like `contributions`, but yield all side results of each of those tasks, by their keys."""
+    summary = _find_summary(name)
+    for place in range(summary.count):
+        yield RUNNING.ask(Wanted(name, summary.version, place).key)
 
 
 def contributions_version() -> Hashable:

@@ -78,7 +78,8 @@ class Sender:
         if isinstance(step, SmallSide):
             keys = self._program.marked
             marked = [(key, kind) for join, key, kind in keys if join == step.limits.name]
-            self.carry(step, contribute_small_side(step, tables, marked))
+            tasks = self._interface.stage_tasks
+            self.carry(step, contribute_small_side(step, tables, marked, tasks))
             return
         if isinstance(step, Totals):
             empty = without_rows()
@@ -114,8 +115,8 @@ class Sender:
             if is_broadcast(step.limits):
                 is_partitioned = False
             elif has_runtime_filter(step.limits):
-                keys = self._session.get_or_compute(step.name, partial(KeyFilter, step))
-                tables = keys.apply(tables)
+                build = partial(KeyFilter, step, self._interface.buffer_bytes)
+                tables = self._session.get_or_compute(step.name, build).apply(tables)
         pieces: Iterable[tuple[int | None, pa.Table]]
         if isinstance(step, Ranges) and is_partitioned:
             ranger = self._ranger(step)

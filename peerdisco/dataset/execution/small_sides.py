@@ -4,7 +4,7 @@ A *contribution* is data that a task publishes to all tasks of later stages. Eac
 side of a join contributes the first of these that fits within the size limits:
 
 - Its rows, for a broadcast join.
-- The hashes of its join keys, for a runtime filter on the large side.
+- Its join keys, for a runtime filter on the large side (`key_sets.py`).
 - Only the fact that the limits were exceeded.
 
 All later tasks see the same total sizes, so they choose the same join strategy. If a task runs
@@ -16,25 +16,38 @@ from itertools import chain, groupby
 from operator import attrgetter
 
 import msgspec
-import numpy as np
 import pyarrow as pa
 
 from peerdisco.dataflow.columns.selecting import filter_rows
-from peerdisco.dataset.execution.keys import hash_keys
+from peerdisco.dataset.execution.key_sets import (
+    HASH_BYTES,
+    KeySet,
+    as_hashes,
+    encode_keys,
+    extract_keys,
+)
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.spool import deserialize_table, serialize_table
 from peerdisco.dataset.plan.exchanges import LargeSide, Limits, SmallSide
 from peerdisco.dataset.tables.join_keys import KEY_ROWS_MAX, find_key_columns, list_keys
 from peerdisco.dataset.tables.rows import take_bytes
-from peerdisco.functions.contributions import contribute, contributions, room, total
+from peerdisco.functions.contributions import (
+    contribute,
+    contributions,
+    fetch_contributions,
+    room,
+    total,
+)
 from peerdisco.spec.inputs.pruning import encode_marks, find_mark
+from peerdisco.spec.shuffle.contributions import MARK
 
 RESERVED_BYTES = 1 << 20
 """The number of bytes reserved for a task's side results other than join data."""
-BITS_PER_BYTE = 8
-BITS_MIN = 1 << 16
-BITS_MAX = 1 << 27
-"""The Bloom filter's bits per byte of key hashes, and its minimum and maximum size in bits."""
+SHARE_FACTOR = 2
+SHARE_BYTES_MIN = 1 << 20
+"""For an unexpected broadcast, a task publishes at most this multiple of its share, or 1 MiB."""
+INTEGERS_MAX = 1 << 22
+"""A task with more keys than this collects their hashes, which take less memory."""
 TRIAL_ROWS = 1 << 17
 DROPPED_FRACTION_MIN = 0.1
 """A task stops using a runtime filter that drops a smaller fraction of rows than this."""
@@ -51,17 +64,20 @@ def has_runtime_filter(limits: Limits) -> bool:
 
 
 def contribute_small_side(
-    side: SmallSide, tables: Iterable[pa.Table], marked: Sequence[tuple[str, str]] = ()
+    side: SmallSide, tables: Iterable[pa.Table], marked: Sequence[tuple[str, str]], tasks: int
 ) -> Iterator[pa.Table]:
     """Publish this task's rows for a broadcast join, or yield them if they must be shuffled.
 
     A task can see the sizes that finished tasks of its stage have reported, so it may already know
     that the side is too large to broadcast. `marked` contains the name and kind of each key by
-    which the coordinator prunes files.
+    which the coordinator prunes files, and `tasks` is the number of tasks in the stage.
     """
     limits = side.limits
     tables = iter(tables)
     bytes_max = min(limits.rows or 0, limits.task) if is_broadcast(limits) else 0
+    if has_runtime_filter(limits) and not limits.expects_broadcast:
+        # Tasks that run at once would all publish their rows, and so overflow the filter too.
+        bytes_max = min(bytes_max, max(SHARE_BYTES_MIN, SHARE_FACTOR * (limits.rows or 0) // tasks))
     buffered, size = take_bytes(tables, bytes_max)
     if not buffered:
         return
@@ -92,16 +108,17 @@ def _mark_keys(tables: Sequence[pa.Table], marked: Iterable[tuple[str, str]]) ->
 
 def _contribute_keys(side: SmallSide, tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
     limits = side.limits
-    hashes = bytearray()
-    is_within = has_runtime_filter(limits)
-    bytes_max = min(limits.keys or 0, limits.task)
+    parts = []
+    rows = 0
+    rows_max = min(limits.keys or 0, limits.task) // HASH_BYTES if has_runtime_filter(limits) else 0
     for table in tables:
-        if is_within:
-            hashes += hash_keys(table, side.keys).tobytes()
-            is_within = len(hashes) <= bytes_max
+        rows += len(table)
+        if rows <= rows_max:
+            keys = extract_keys(table, side.keys)
+            parts.append(keys if rows <= INTEGERS_MAX else as_hashes(keys))
         yield table
-    if is_within and _fits(hashes):
-        contribute(limits.keys_name, len(hashes), bytes(hashes))
+    if rows <= rows_max and _fits(data := encode_keys(parts)):
+        contribute(limits.keys_name, len(data), data)
     else:
         _report_over_limit(limits.keys_name, limits.keys)
 
@@ -115,7 +132,7 @@ def _report_over_limit(name: str, limit: int | None) -> None:
         contribute(name, limit + 1, b"")
 
 
-def _fits(data: bytes | bytearray) -> bool:
+def _fits(data: bytes) -> bool:
     return len(data) + RESERVED_BYTES <= room()
 
 
@@ -142,29 +159,24 @@ def load_broadcast(session: Session, limits: Limits) -> list[pa.Table]:
 
 
 class KeyFilter:
-    """A runtime join filter: a single-hash Bloom filter of the keys on the small side."""
+    """A runtime join filter of the keys on the small side. `bytes_max` limits its bitmap."""
 
-    def __init__(self, large: LargeSide) -> None:
+    def __init__(self, large: LargeSide, bytes_max: int) -> None:
         self._keys = large.keys
-        limits = large.limits
-        wanted = max(BITS_MIN, min(BITS_PER_BYTE * total(limits.keys_name), BITS_MAX))
-        self._mask = np.uint32((1 << (wanted - 1).bit_length()) - 1)
-        self._bytes = np.zeros(int(self._mask) // 8 + 1, np.uint8)
-        of_rows = (hash_keys(table, large.other_keys) for table in contributed_tables(limits))
-        sent = (np.frombuffer(data, np.uint32) for data in contributions(limits.keys_name))
-        for hashes in chain(of_rows, sent):
-            np.bitwise_or.at(self._bytes, *self._bit_positions(hashes))
-
-    def _bit_positions(self, hashes: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        return (hashes & self._mask) >> 3, np.uint8(1) << (hashes & 7).astype(np.uint8)
+        pieces = []
+        for published in fetch_contributions(large.limits.keys_name):
+            pieces.append(published[MARK + large.limits.keys_name])
+            if data := published.get(MARK + large.limits.rows_name):
+                parts = [extract_keys(table, large.other_keys) for table in decode_tables(data)]
+                pieces.append(encode_keys(parts))
+        self._set = KeySet(pieces, bytes_max)
 
     def apply(self, tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
         """Drop most of the rows that have no match in the join, and keep all matching rows."""
         seen = kept = 0
         tables = iter(tables)
         for table in tables:
-            offsets, bits = self._bit_positions(hash_keys(table, self._keys))
-            filtered = filter_rows(table, self._bytes.take(offsets) & bits != 0)
+            filtered = filter_rows(table, self._set.find(table, self._keys))
             yield filtered
             seen += len(table)
             kept += len(filtered)

@@ -38,10 +38,11 @@ class Contributed(Message, frozen=True, array_like=True):
 
 
 class Wanted(NamedTuple):
-    """A task's request to read one value (contribution) that an earlier task has published.
+    """A task's request to read values (contributions) that earlier tasks have published.
 
     The request is sent as a key for looking up side results, the values that tasks store with
-    `put`.
+    `put`. A node responds with a *page*: the record streams with the side results of one or more
+    tasks, from `place` on.
     """
 
     name: str

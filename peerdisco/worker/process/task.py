@@ -41,6 +41,7 @@ from peerdisco.spec.reports.statement_reports import PERCENT
 from peerdisco.spec.reports.timing import Phase
 from peerdisco.spec.reports.warning_texts import NOT_ENFORCED
 from peerdisco.spec.running_task import RUNNING
+from peerdisco.spec.shuffle.contributions import MARK, Wanted
 from peerdisco.worker import call_warnings
 from peerdisco.worker.foreign.task import ForeignTask
 from peerdisco.worker.loading import FunctionCache
@@ -238,6 +239,8 @@ class _TaskProcess:
         self._talking = threading.RLock()
         """Guards the socket, since libraries read inputs in threads of their own."""
         self._loop: EventLoop | None = None
+        self._page: dict[str, bytes] = {}
+        """The contributions that the node has sent ahead, by the keys that will ask for them."""
 
     def run(self) -> None:
         RUNNING.ask = self._ask
@@ -401,13 +404,21 @@ class _TaskProcess:
     def _ask(self, key: str) -> dict[str, bytes]:
         """Ask the node for the values that tasks have stored under `key` with `put`.
 
-        `get` and `values_with` use this.
+        `get` and `values_with` use this. The node returns contributions in pages, so the response
+        to one request also serves the next ones.
         """
+        if key in self._page:
+            return dict(read_records(BytesIO(self._page.pop(key))))
         response = decode(self._call(SideResultWanted(key)) or b"", SideResultFound)
         if response.error:
             raise ConnectionError(response.error)
         if response.records is None:
             return {}
+        if key.startswith(MARK):
+            wanted = Wanted.of(key)
+            page = enumerate(decode(response.records, list[bytes]), wanted.place)
+            self._page = {wanted._replace(place=place).key: stream for place, stream in page}
+            return self._ask(key)
         streams = decode(response.records, list[bytes]) if key.endswith(ANY) else [response.records]
         return dict(pair for stream in streams for pair in read_records(BytesIO(stream)))
 

@@ -56,12 +56,13 @@ def compute_inflation(stored_bytes: int, decoded_bytes: int, memory_bytes: int) 
 
 
 def plan_label_ranges(
-    sums: Sums, map_tasks: int, spec: StageSpec
+    sums: Sums, map_tasks: int, spec: StageSpec, *, fills_waves: bool = False
 ) -> Iterator[tuple[int, int, tuple[int, int]]]:
     """Divide the previous stage's partitions (labels) among the tasks of the stage `spec`.
 
     Yields (first label, last label, share) for each task. `share` identifies the task's part if
-    several tasks divide the same labels.
+    several tasks divide the same labels. With `fills_waves`, a stage that follows its `slots` gets
+    the fewest whole waves of tasks that keep each task within the target size.
     """
     pieces = sums
     has_sides = bool(spec.sides and sums.labels) and sums.labels[-1] >= JOIN_LABELS
@@ -71,8 +72,9 @@ def plan_label_ranges(
     target = max(SMALLEST_SHARE, min(1.0, sum(weights) / max(1, map_tasks)))
     ranges = list(_split_by_target(weights, target))
     slots = min(spec.slots, int(sum(weights) / SMALLEST_SLOT_SHARE))
-    if len(ranges) < slots:
-        target = sum(weights) / slots
+    if len(ranges) < slots or (slots and fills_waves):
+        waves = math.ceil(sum(weights) / slots) if fills_waves else 1
+        target = sum(weights) / (waves * slots)
         # An oversized label is one range, which leaves slots for the tasks that may divide it.
         count = round(sum(min(1.0, weight / target) for weight in weights))
         ranges = list(_split_evenly(weights, count))

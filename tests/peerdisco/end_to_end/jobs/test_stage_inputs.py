@@ -1,5 +1,7 @@
 """Later stages that read the job's inputs, and the contributions that decide which one does."""
 
+from random import Random
+
 import pytest
 
 from peerdisco import BadJob, Columns, Job, JobError, Stage
@@ -20,6 +22,7 @@ from peerdisco.functions.contributions import (
     total,
 )
 from peerdisco.functions.findings import findings, report_finding
+from peerdisco.node.coordination.outputs import PAGE_BYTES
 from peerdisco.spec.messages.stage_messages import Decision, StageInput
 
 
@@ -236,6 +239,23 @@ def test_each_task_can_contribute_up_to_its_side_result_limit(cluster):
     pipeline = [("split", stage("one", fill)), ("split", stage("two", measure, "b"))]
     job = Job("scans", cluster).run(inputs={"a": raw(1, 2), "b": raw(3)}, pipeline=pipeline)
     assert [([(b"1", 32 << 20), (b"2", 32 << 20)], 0)] == list(job.result())
+
+
+def test_contributions_arrive_in_pages_and_in_task_order(cluster):
+    def publish(interface, state, label, records):
+        contribute("part", 1, Task.inputs[0][-1].encode() + Random(0).randbytes(PAGE_BYTES // 3))
+
+    def gather(interface, state, label, records):
+        from peerdisco.spec.running_task import RUNNING
+
+        for data in contributions("part"):
+            interface.output(0).add(data[:1], len(RUNNING.ask.__self__._page))
+
+    pipeline = [("split", stage("one", publish)), ("split", stage("two", gather, "b"))]
+    job = Job("pages", cluster).run(inputs={"a": raw(*range(7)), "b": raw(9)}, pipeline=pipeline)
+    assert list(zip(b"0 1 2 3 4 5 6".split(), [2, 1, 0, 2, 1, 0, 0], strict=True)) == list(
+        job.result()
+    )
 
 
 def test_duplicate_contributions_all_affect_the_cache_key(cluster):

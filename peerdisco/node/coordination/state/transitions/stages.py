@@ -110,7 +110,11 @@ def _group_inputs_of_stage(state: JobState, number: int) -> list[InputGroup]:
         return group_inputs(spec.grouping, parts, state.inputs or (), state.file_groups)
     previous = state.stages[-1]
     if previous.is_bundled:
-        return group_bundles(spec, previous, auto=state.has_auto_partitions, wire=state.wire)
+        wire = state.wire
+        # The tasks of a resumed stage can be restored only if they read the same labels.
+        if state.reuse and number < state.reuse.resumed_stages and state.reuse.resumed_wire:
+            wire = min(wire, state.reuse.resumed_wire)
+        return group_bundles(spec, previous, auto=state.has_auto_partitions, wire=wire)
     if spec.gathered_bytes or spec.gathered_rows:
         return gather_outputs(spec, previous, previous.numbers)[0]
     parts = []

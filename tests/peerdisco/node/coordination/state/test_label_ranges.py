@@ -81,3 +81,12 @@ def test_sizes_are_inflated_only_if_the_decoded_rows_would_not_fit():
     assert compute_inflation(100 << 20, 4000 << 20, 0) == 10
     assert compute_inflation(100 << 20, 300 << 20, 640 << 20) == 3
     assert compute_inflation(0, 0, 640 << 20) == 1
+
+
+@pytest.mark.parametrize(("full_tasks", "tasks"), [(3, 8), (8, 8), (9, 16), (17, 24)])
+def test_a_query_stage_gets_the_fewest_whole_waves(full_tasks, tasks):
+    sums = Sums.of(dict.fromkeys(range(64), (1, full_tasks * TASK_RECORDS // 64)))
+    spec = StageSpec("s", Grouping.GROUP_LABEL, slots=8)
+    assert len(list(plan_label_ranges(sums, 1000, spec, fills_waves=True))) == tasks
+    # The logs of release 0.11.0 replay with as many tasks as they had.
+    assert len(list(plan_label_ranges(sums, 1000, spec))) == 64
