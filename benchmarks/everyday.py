@@ -17,6 +17,8 @@ daemons and their workers. The last line of output is a JSON object with ratios 
                             `pandas.read_csv` and `Series.map`. A second key has `_parquet`.
     files_job_x_loop        A grouped job over small files on three daemons, over a plain loop.
     files_push_x_cp         A push of those files to three daemons, over `cp -r`.
+    scripts_x_plain         The geometric mean of five whole scripts without a cluster, over
+                            scripts with a process pool or DuckDB.
 
 The keys of the table tasks also exist for the `small_` inputs and for `three_` daemons with one
 slot each. The suffix `_wall` marks a ratio of wall times. `everyday_parts/files.py` describes the
@@ -32,7 +34,7 @@ from tempfile import TemporaryDirectory
 
 from common_parts.options import add_list_option
 from common_parts.reference import print_machine
-from everyday_parts import files
+from everyday_parts import files, scripts
 from everyday_parts.inputs import write_inputs
 from everyday_parts.tables import TASKS
 from everyday_parts.timing import RIVALS, Costs, time_tasks
@@ -40,7 +42,7 @@ from everyday_parts.timing import RIVALS, Costs, time_tasks
 SMALL_ROWS = 10_000
 MEDIUM_ROWS = 1_200_000
 WORST_DUCKDB_S_MIN = 0.2
-PARTS = ("small", "tables", "three", "files")
+PARTS = ("small", "tables", "three", "files", "scripts")
 
 
 def measure_tables(folder: Path, names: Sequence[str], daemons: int) -> dict[str, float]:
@@ -103,6 +105,9 @@ def main() -> None:
     for size in files.SCALES if "files" in options.only else ():
         print()
         figures |= files.measure(size)
+    if "scripts" in options.only:
+        print()
+        figures |= scripts.measure()
     print(json.dumps({key: round(value, 2) for key, value in figures.items()}))
 
 

@@ -324,9 +324,7 @@ def _create_search(samples: int) -> Workload:
 def _create_starts() -> Iterator[Workload]:
     for name, texts in SCRIPTS.items():
         ours, plain = (f"{PYTHON} -c {shlex.quote(text)}" for text in texts)
-        for place, prefix in (("", ""), ("_alone", "PEERDISCO=:embedded: ")):
-            run = partial(shell, prefix + ours)
-            yield Workload(f"script_{name}{place}", "a script", partial(shell, plain), run)
+        yield Workload(f"script_{name}", "a script", partial(shell, plain), partial(shell, ours))
     for name, arguments, expected in (
         ("version", "--version", peerdisco.__version__),
         ("help", "--help", "Usage"),

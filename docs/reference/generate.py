@@ -186,7 +186,7 @@ def plans() -> str:
     sizes = list_limits("column_bytes_max", "{:,} MB", 20)
     sizes[shown.index(ways.STATEMENT)] += " [for each thread](#sizes)"
     rows = [
-        ("Decoded Parquet columns", *sizes),
+        ("Decoded columns of Parquet or data frames", *sizes),
         ("Inputs in other formats", *list_limits("other_bytes_max", "{:,} MB", 20)),
         ("Files of one source", *list_limits("files_max", "{:,}")),
         ("Rows that any join may return", *list_limits("joined_rows_max", "{:,}")),

@@ -244,15 +244,19 @@ class DatasetActions:
 
     def to_pandas(self, **options: Unpack[ActionOptions]) -> "pd.DataFrame":  # noqa: UP037
         """Run the query and return a pandas DataFrame, like `collect(**options).to_pandas()`."""
-        return self.collect(**options).to_pandas()
+        return self._fetch(options).to_pandas()
 
     def to_polars(self, **options: Unpack[ActionOptions]) -> "pl.DataFrame":  # noqa: UP037
         """Run the query and return a Polars DataFrame, like `collect(**options).to_polars()`."""
-        return self.collect(**options).to_polars()
+        return self._fetch(options).to_polars()
 
     def to_arrow(self, **options: Unpack[ActionOptions]) -> pa.Table:
         """Run the query and return an Arrow table, like `collect(**options).to_arrow()`."""
-        return self.collect(**options).to_arrow()
+        return self._fetch(options).to_arrow()
+
+    def _fetch(self, options: ActionOptions) -> Rows:
+        warn_if_random_step_repeats(self._table)
+        return Run(self._peer, options, is_fetched=True).result(self._table).rows()
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
         return self._streamed_rows().open_stream().__arrow_c_stream__(requested_schema)

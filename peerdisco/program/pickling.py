@@ -18,7 +18,7 @@ import operator
 import pickle
 import sys
 from collections import ChainMap
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass, field
@@ -63,6 +63,9 @@ task process seeds its own generator.
 
 CLASSES_MAX = 1024
 """The maximum number of classes whose base class names a pickler caches."""
+
+OMITTED_BYTES_MIN = 256 << 10
+"""A smaller buffer is not worth mapping into memory, so it stays in its pickle."""
 
 LABEL = "__peerdisco_label__"
 """The name of a pickled global that distinguishes modules with the same name. See `Namespaces`."""
@@ -129,6 +132,8 @@ class Contents:
         is_trial: Whether the pickle is discarded, so that its classes need no corrections.
         guarded: The objects that may fail to load (`member_objects.py`), keyed by `id`.
         substitutes: The objects to pickle in place of others, keyed by the `id` of the others.
+        omits_buffers: Whether large buffers, such as those of arrays, stay outside the pickle.
+        buffers: The buffers that the last pickle has omitted.
     """
 
     definitions: dict[int, Any] = field(default_factory=dict)
@@ -141,6 +146,8 @@ class Contents:
     guarded: dict[int, object] = field(default_factory=dict)
     substitutes: dict[int, object] = field(default_factory=dict)
     namespaces: Namespaces = field(default_factory=Namespaces)
+    omits_buffers: bool = False
+    buffers: Sequence[memoryview] = ()
 
     def own_functions(self) -> list[FunctionType]:
         """Return the pickled functions that are defined in the user's own modules."""
@@ -171,9 +178,19 @@ def is_picklable(value: object) -> bool:
 
 def dumps(value: object, contents: Contents | None = None) -> bytes:
     """Pickle a value, and record its functions, classes and imports in `contents`, if given."""
-    buffer = io.BytesIO()
-    new_pickler(buffer, Contents() if contents is None else contents).dump(value)
-    return buffer.getvalue()
+    contents = contents or Contents()
+    omitted: list[memoryview] = []
+
+    def stays_inside(buffer: pickle.PickleBuffer) -> bool:
+        if contents.omits_buffers and len(buffer.raw()) >= OMITTED_BYTES_MIN:
+            omitted.append(buffer.raw())
+            return False
+        return True
+
+    file = io.BytesIO()
+    new_pickler(file, contents, buffer_callback=stays_inside).dump(value)
+    contents.buffers = omitted
+    return file.getvalue()
 
 
 def new_pickler(

@@ -48,7 +48,9 @@ def pickle_stages(
     for kept, numbers in groups.items():
         substitutes = {key: _without_function(callers[key]) for key in callers.keys() - kept}
         if substitutes:
-            contents = replace(whole, definitions={}, imports={}, substitutes=substitutes)
+            contents = replace(
+                whole, definitions={}, imports={}, substitutes=substitutes, omits_buffers=False
+            )
             pickled = pickle_with_extras(functions, contents, warn=lambda _: None)
             if len(pickled) <= PICKLE_BYTES_MAX and _list_packages(contents) != packages:
                 yield StagePickle(tuple(numbers), pickled)

@@ -6,11 +6,13 @@ persistent process wants that (`persistent.py`). See also `tasks.py`, which call
 """
 
 import io
+import mmap
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from functools import partial
+from typing import Any, BinaryIO, Protocol
 
 import cloudpickle
 from msgspec.structs import replace
@@ -34,6 +36,7 @@ MAP, REDUCE = "map", "reduce"
 """The stages of a classic job."""
 
 Function = Callable[..., Any]
+type Buffers = Iterable[memoryview]
 
 CLASSES = internals.classes()
 _OWN_MODULE = re.compile(r"module (named )?'peerdisco[._']")
@@ -42,8 +45,8 @@ _OWN_MODULE = re.compile(r"module (named )?'peerdisco[._']")
 class Loader(Protocol):
     """Unpickles what one task needs of a job."""
 
-    def load(self, data: bytes, modules: tuple[str, ...], /) -> Any:
-        """Unpickle `data`.
+    def load(self, data: bytes, modules: tuple[str, ...], buffers: Buffers = (), /) -> Any:
+        """Unpickle `data`, whose large arrays are in `buffers`.
 
         `modules` names the program's own modules, which were pickled by value.
         """
@@ -52,9 +55,9 @@ class Loader(Protocol):
 class PlainLoader:
     """Unpickles functions as cloudpickle does by default, without putting them into modules."""
 
-    def load(self, data: bytes, modules: tuple[str, ...], /) -> Any:
+    def load(self, data: bytes, modules: tuple[str, ...], buffers: Buffers = (), /) -> Any:
         del modules
-        return submodules.Unpickler(io.BytesIO(data)).load()
+        return submodules.Unpickler(io.BytesIO(data), buffers=buffers).load()
 
 
 class BadFunctions(ValueError):
@@ -188,6 +191,7 @@ class Functions:
         extras: Held only to keep them alive, since nothing else may refer to a subclass.
         objects: What its `per_process` functions have built.
         kept: State that tasks leave for later ones in a persistent process, keyed by its class.
+        map_buffers: Yields a private view of some of the pack's large buffers.
     """
 
     options: WorkerOptions
@@ -197,10 +201,12 @@ class Functions:
     spec: JobSpec | None = None
     objects: Objects = field(default_factory=Objects, compare=False)
     kept: dict[type, Any] = field(default_factory=dict, compare=False)
+    map_buffers: Callable[[jobpack.Extents], Buffers] = field(default=lambda _: (), compare=False)
 
     def params(self) -> Any:
         """Unpickle a fresh copy of the job's parameters. Raises BadFunctions."""
-        params = _unpickle("parameters", self.loader, self.payload.params, self.payload)
+        buffers = self.map_buffers(self.payload.params_buffers)
+        params = _unpickle("parameters", self.loader, self.payload.params, self.payload, buffers)
         return Params() if params is None else params
 
 
@@ -254,10 +260,12 @@ class _Pickled:
     payload: jobpack.Payload
     cloudpickle: str
     spec: JobSpec
+    map_buffers: Callable[[jobpack.Extents], Buffers]
 
     def load(self, payload: jobpack.Payload, loader: Loader) -> Functions:
+        buffers = self.map_buffers(payload.function_buffers)
         try:
-            named = _unpickle("functions", loader, payload.functions, payload)
+            named = _unpickle("functions", loader, payload.functions, payload, buffers)
         except BadFunctions as error:
             if self.cloudpickle == cloudpickle.__version__:
                 raise
@@ -268,24 +276,43 @@ class _Pickled:
         if not isinstance(named, dict):
             raise BadFunctions("the job pack does not contain named functions")
         return Functions(
-            WorkerOptions.from_mapping(named), payload, loader, named.get(EXTRAS), self.spec
+            WorkerOptions.from_mapping(named),
+            payload,
+            loader,
+            named.get(EXTRAS),
+            self.spec,
+            map_buffers=self.map_buffers,
         )
 
 
 def _read(files: Files, path: str) -> _Pickled:
     with files.open_read(path) as file:
-        data = file.read()
-    pack = jobpack.parse(data)
-    return _Pickled(
-        jobpack.payload(data, pack),
-        pack.cloudpickle,
-        replace(pack.spec, inputs=(), origins=(), blocks=None),
-    )
+        pack, payload = jobpack.read(file)
+    spec = replace(pack.spec, inputs=(), origins=(), blocks=None)
+    return _Pickled(payload, pack.cloudpickle, spec, partial(_map_buffers, files, path))
 
 
-def _unpickle(what: str, loader: Loader, data: bytes, payload: jobpack.Payload) -> Any:
+def _map_buffers(files: Files, path: str, extents: jobpack.Extents) -> Iterator[memoryview]:
+    """Map a pack when an unpickler asks for its first buffer, so that no two loads share it."""
+    with files.open_read(path) as file:
+        content = memoryview(map_privately(file))
+    yield from jobpack.find_buffers(content, extents)
+
+
+def map_privately(file: BinaryIO) -> mmap.mmap | bytearray:
+    """Map a file copy-on-write, or read it into a private buffer if it is no real file."""
     try:
-        return loader.load(data, payload.modules)
+        descriptor = file.fileno()
+    except AttributeError, io.UnsupportedOperation:
+        return bytearray(file.read())
+    return mmap.mmap(descriptor, 0, access=mmap.ACCESS_COPY, trackfd=False)
+
+
+def _unpickle(
+    what: str, loader: Loader, data: bytes, payload: jobpack.Payload, buffers: Buffers
+) -> Any:
+    try:
+        return loader.load(data, payload.modules, buffers)
     except Exception as error:
         reason = f"{type(error).__name__}: {error}"
         if _OWN_MODULE.search(reason) and isinstance(error, ImportError | AttributeError):

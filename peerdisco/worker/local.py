@@ -467,8 +467,7 @@ class _ParamsCopier:
     def __init__(self, params: Any) -> None:
         self._params = params
 
-    def load(self, data: bytes, modules: tuple[str, ...], /) -> Any:
-        del data, modules
+    def load(self, *_pickled: object) -> Any:
         with suppress(TypeError):  # what cannot be copied, such as a lock, is shared
             copies: dict[int, Any] = {}
             params = copy.deepcopy(self._params, copies)

@@ -11,13 +11,15 @@ select id from big where f > 1e300 and k < 100 -- ordered
 select id from big where f <> 1 and k < 10 -- ordered
 
 -- topic: sorts
-select id, k from big where k < 30 order by g -- ordered -- one thread
+select id, k from big where k < 30 order by g -- ordered
+select id, p from parts order by g -- ordered
+select id, zero from big order by zero, f limit 70000 -- ordered
 select id from big order by g desc limit 50 offset 20 -- ordered
 select id from big order by f desc, id limit 50 -- ordered
 select id from big order by f nulls first, id desc limit 50 -- ordered
 select id from big order by n desc nulls first limit 9 -- ordered
 select id, s from big order by id desc limit 9 -- ordered
-select id + 1 from (from big order by k, id desc) where k < 20 -- ordered -- one thread
+select id + 1 from (from big order by k, id desc) where k < 20 -- ordered
 select id from (from big order by k desc, id) where id % 7 = 0 limit 3000 offset 9000 -- ordered
 select id from (from big order by k desc, id limit 100000) where g = 1 limit 10 offset 20000 -- ordered
 select id from (from big order by k, id offset 199000) -- ordered
@@ -55,9 +57,9 @@ select id from big qualify row_number() over (partition by k order by g desc) = 
 select id, row_number() over (order by g) from big where k < 20 -- ordered -- one thread
 select sum(hash(id, x) % 999) from (select id, avg(d) over (partition by k) x from big) -- one thread
 select sum(hash(id, x) % 999) from (select id, median(n) over (partition by k order by g) x from big) -- one thread
-select distinct on (k) k, id from big order by k, g -- ordered -- one thread
+select distinct on (k) k, id from big order by k, g -- ordered
 select distinct on (k) k, id from big join small using (k)
-select distinct on (k) k, id from big -- one thread
+select distinct on (k) k, id from big
 
 -- topic: aggregates
 select g, avg(id), avg(d), sum(d), avg(n), avg(distinct n), sum(distinct d), count(distinct s) from big group by g

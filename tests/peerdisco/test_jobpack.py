@@ -12,6 +12,7 @@ import msgspec
 import pytest
 
 from peerdisco.jobpack import (
+    ALIGNMENT,
     ITEMS_MAX,
     MAGIC,
     PYTHON,
@@ -19,12 +20,16 @@ from peerdisco.jobpack import (
     PythonMismatch,
     Unpicklable,
     build,
+    find_buffers,
     parse,
     payload,
     read_spec,
+    replace_spec,
 )
 from peerdisco.messages import INPUTS_MAX, WIRE, JobSpec
+from peerdisco.program.pickling import OMITTED_BYTES_MIN
 from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
+from peerdisco.spec.wire_versions import Feature
 from peerdisco.worker.program.definitions import Definitions
 from peerdisco_common.codec import encode
 from peerdisco_sim.workloads.programs import add_up, count_words
@@ -43,7 +48,7 @@ def test_a_pack_has_the_job_and_its_functions():
     data = build(spec(), {"map": lambda x: x > threshold, "sort": True, "params": {"n": 1}})
     pack = parse(data)
     assert (spec(), cloudpickle.__version__) == (pack.spec, pack.cloudpickle)
-    parts = payload(data, pack)
+    parts = payload(data)
     functions = pickle.loads(parts.functions)
     assert (True, True) == (functions["map"](4), functions["sort"])
     assert pickle.loads(parts.params) == {"n": 1}
@@ -116,7 +121,7 @@ def test_parsing_never_unpickles():
     data = build(spec(), {"map": Bomb()})
     pack = parse(data)
     assert spec() == pack.spec
-    assert payload(data, pack).functions
+    assert payload(data).functions
 
 
 @pytest.mark.quick
@@ -130,7 +135,7 @@ def test_a_truncated_pack_is_refused():
     data = build(spec(), {"map": len})
     for size in range(len(data)):
         with pytest.raises(BadPack):
-            payload(data[:size], parse(data[:size]))
+            payload(data[:size])
 
 
 @pytest.mark.quick
@@ -218,7 +223,7 @@ def test_locks_and_thread_locals_are_sent_as_new_ones():
     for guard in guards:
         guard.acquire()
     data = build(spec(), {"map": len, "params": (guards, event, local)})
-    there, event_there, local_there = pickle.loads(payload(data, parse(data)).params)
+    there, event_there, local_there = pickle.loads(payload(data).params)
     assert all(guard.acquire(blocking=False) for guard in there[:3])
     assert event_there.is_set()
     assert type(local_there).__name__ == "Connections"
@@ -241,7 +246,7 @@ def test_modules_of_the_user_are_sent_with_the_functions(tmp_path):
         assert by_reference == cloudpickle.list_registry_pickle_by_value()
     finally:
         del sys.modules[source.stem]
-    functions = pickle.loads(payload(data, parse(data)).functions)
+    functions = pickle.loads(payload(data).functions)
     assert (6, 9) == (functions["map"](2), functions["reduce"](3))
 
 
@@ -295,7 +300,7 @@ def test_nodes_do_not_need_the_files_of_the_user(files, tmp_path, monkeypatch):
     for name in set(sys.modules) - before:
         del sys.modules[name]
     importlib.invalidate_caches()
-    assert pickle.loads(payload(data, parse(data)).functions)["map"](5) == 32
+    assert pickle.loads(payload(data).functions)["map"](5) == 32
 
 
 def test_own_modules_that_a_function_imports_while_it_runs_travel_whole(tmp_path, monkeypatch):
@@ -318,7 +323,7 @@ def test_own_modules_that_a_function_imports_while_it_runs_travel_whole(tmp_path
         data = build(spec(), {"map": late})
     for name in ("own_late", "own_package", "own_package.deep"):
         del sys.modules[name]
-    parts = payload(data, parse(data))
+    parts = payload(data)
     try:
         functions = Definitions(unpack=pytest.fail).load(parts.functions, parts.modules)
         assert functions["map"](10) == 1024
@@ -333,3 +338,20 @@ async def test_a_node_accepts_the_python_of_another_node():
     assert (await read_spec(data, lambda: ["3.99"])).python == "3.99"
     with pytest.raises(PythonMismatch):
         await read_spec(data, lambda: ["3.98"])
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize("owner", ["", "a" * 7, "a" * 100])
+def test_large_buffers_follow_the_payload_and_stay_aligned(owner):
+    first, second = (bytes([number]) * (OMITTED_BYTES_MIN + number) for number in (1, 2))
+    functions = {"map": [*map(pickle.PickleBuffer, (first, b"small", second))]}
+    data = build(spec(), functions | {"params": pickle.PickleBuffer(second)})
+    data = replace_spec(data, parse(data), msgspec.structs.replace(parse(data).spec, owner=owner))
+    parts = payload(data)
+    assert len(parts.functions) + len(parts.params) < 1000
+    assert data[len(MAGIC) - 1] == parse(data).spec.wire == Feature.MAPPED_BUFFERS.since
+    extents = (*parts.function_buffers, *parts.params_buffers)
+    assert [(len(data) - distance) % ALIGNMENT for distance, _ in extents] == [0, 0, 0]
+    buffers = find_buffers(memoryview(data), parts.function_buffers)
+    assert pickle.loads(parts.functions, buffers=buffers)["map"] == [first, b"small", second]
+    assert find_buffers(memoryview(data), parts.params_buffers) == [second]

@@ -102,7 +102,7 @@ class Resumption:
         """The number assigned to each blob of results, by URL."""
         self._sizes: list[int] = []
         parsed = jobpack.parse(pack)
-        options = self._item_keys.plain(jobpack.payload(pack, parsed).functions)
+        options = self._item_keys.plain(jobpack.payload(pack).functions)
         self.traits = parsed.spec.traits
         self._keys, self._places = self._read_keys_and_places(
             parsed.spec.blocks or (), ItemSetup(*options["items"])

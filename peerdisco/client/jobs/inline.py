@@ -33,7 +33,7 @@ from peerdisco.client.tracebacks import running_task
 from peerdisco.client.transport.connection import Body
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
-from peerdisco.jobpack import Pack, parse, payload
+from peerdisco.jobpack import Extents, find_buffers, parse, payload
 from peerdisco.messages import Input, JobSpec
 from peerdisco.node.coordination.state.grouping import (
     InputGroup,
@@ -332,7 +332,7 @@ def run_again(
         )
     if pack.spec.environment is not None:
         warn(OWN_LIBRARIES.format("debug"))
-    functions = _load_functions(data, pack) if arguments is None else plan_job(arguments).functions
+    functions = _load_functions(data) if arguments is None else plan_job(arguments).functions
     if is_commit(pack.spec, names.index(stage)):
         raise BadJob(f"the task {task} only commits the output, and runs no function of the job")
     functions.pop("output", None)  # the records are returned instead
@@ -432,12 +432,16 @@ def _first_inputs(cluster: Cluster, spec: JobSpec) -> Iterator[Input]:
             yield Input(readable(replicas), origin=origin, name=entry.name, slice=entry.slice)
 
 
-def _load_functions(data: bytes, pack: Pack) -> dict[str, Any]:
+def _load_functions(data: bytes) -> dict[str, Any]:
     """Unpickle the functions in a job pack, which the caller must trust."""
-    pickled = payload(data, pack)
-    loader = PlainLoader()
-    functions: dict[str, Any] = loader.load(pickled.functions, pickled.modules)
-    return functions | {"params": loader.load(pickled.params, pickled.modules)}
+    pickled = payload(data)
+    content = memoryview(bytearray(data))
+
+    def load(pickle: bytes, extents: Extents) -> Any:
+        return PlainLoader().load(pickle, pickled.modules, find_buffers(content, extents))
+
+    functions: dict[str, Any] = load(pickled.functions, pickled.function_buffers)
+    return functions | {"params": load(pickled.params, pickled.params_buffers)}
 
 
 class _Workspace(LazyCluster):

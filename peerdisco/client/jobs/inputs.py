@@ -14,7 +14,7 @@ from functools import partial
 from glob import glob
 from itertools import groupby
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, cast
 
 from msgspec.structs import replace
 
@@ -95,6 +95,13 @@ class NamedPath(Path):
     """The absolute path of a local file that a job knows by another name, `input_name`."""
 
     input_name = ""
+
+
+class CheckedPath(Path):
+    """A local file that the current action has already found and checked."""
+
+    def with_segments(self, *segments: str | os.PathLike[str]) -> Any:
+        return Path(*segments)  # A path that is derived from this one has not been checked.
 
 
 def name_location(location: Location) -> str:
@@ -187,6 +194,8 @@ def _locate(
     protected: OnProtectedTag,
     in_table: OnTableFile,
 ) -> list[Location]:
+    if all(isinstance(source, CheckedPath) for source in inputs):
+        return cast("list[Location]", inputs)
     locations: list[Location] = []
     explicitly_named: set[Location] = set()
     for source in inputs:

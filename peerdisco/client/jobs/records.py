@@ -150,10 +150,8 @@ class Records:
         from peerdisco.client.jobs.saving import save
         from peerdisco.dataflow.writing.content import Content
 
-        content = Content(columns, self, self._tables)
-        save(
-            self.cluster, content, target, format, spreadsheet=spreadsheet, is_exact=self._is_exact
-        )
+        content = Content(columns, self, self._tables, self._is_exact)
+        save(self.cluster, content, target, format, spreadsheet=spreadsheet)
 
     def table(self, columns: Sequence[str] = COLUMNS) -> pa.Table | None:
         """Return the `Columns` that the job yielded as one Arrow table, or None if there are none.

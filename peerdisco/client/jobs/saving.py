@@ -10,8 +10,10 @@ import lzma
 import re
 import shutil
 import tempfile
+import threading
 from collections.abc import Callable, Iterator
 from compression import zstd
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from importlib.util import find_spec
@@ -30,9 +32,10 @@ from peerdisco.client.tagging.tagnames import istag, parse_tag
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.writing.cells import with_columns
 from peerdisco.dataflow.writing.content import Content, write_parquet, write_text
-from peerdisco.dataflow.writing.exact_csv import ExactCsv
+from peerdisco.dataflow.writing.exact_csv import ExactCsv, Mapper
 from peerdisco.dataflow.writing.formulas import Formulas
 from peerdisco.dataflow.writing.texts import JSON, TextWriter
+from peerdisco.host.hardware.allowance import allowed_cores
 from peerdisco.spec.writing.written_output import EXTENSIONS, FORMATS, PARQUET, is_tag
 from peerdisco.stores.urls import open_store
 from peerdisco_common.local_paths import from_url_path, with_slashes
@@ -42,6 +45,8 @@ if TYPE_CHECKING:
     from peerdisco.client.cluster import Cluster
 
 GZIP_LEVEL = 6
+THREADS_MAX = 8
+"""More threads would only wait for the one that downloads the rows and writes the text."""
 
 
 COMPRESSIONS: dict[str, Callable[[Path], Any]] = {
@@ -61,7 +66,6 @@ def save(
     form: str | None,
     *,
     spreadsheet: bool = False,
-    is_exact: bool = False,
 ) -> None:
     """Write a file as `Records.save` describes. The cluster is used only if the target is a tag."""
     columns = content.columns
@@ -90,16 +94,26 @@ def save(
         if form == PARQUET:
             _save_parquet(content, path)
         else:
-            with COMPRESSIONS[compression](path) if compression else path.open("wb") as file:
+            opened = COMPRESSIONS[compression](path) if compression else path.open("wb")
+            with opened as file, _mapping_in_threads() as map_in_order:
                 writer = TextWriter(form, lambda: file, formulas)
-                if is_exact and form == "csv" and not spreadsheet:
+                if content.is_exact and form == "csv" and not spreadsheet:
                     tables = (with_columns(table, columns) for table in content.tables())
-                    writer.exact = ExactCsv.of_file(tables)
-                write_text(content, writer)
+                    writer.exact = ExactCsv.of_file(tables, map_in_order)
+                write_text(content, writer, map_in_order)
     if not is_tag(name):
         Steps.current.note_saved(name)
     if warning := formulas.warning():
         warn(f"{name}: {warning}")
+
+
+@contextmanager
+def _mapping_in_threads() -> Iterator[Mapper]:
+    threads = min(allowed_cores(), THREADS_MAX)
+    with ThreadPoolExecutor(threads) as pool:
+        # A pool refuses work once the main thread has ended, as in an `atexit` handler.
+        is_usable = threading.main_thread().is_alive()
+        yield partial(pool.map, buffersize=2 * threads) if is_usable else map
 
 
 def _save_parquet(content: Content, path: Path) -> None:

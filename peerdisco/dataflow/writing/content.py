@@ -8,6 +8,7 @@ from peerdisco.dataflow.columns import ColumnOrder
 from peerdisco.dataflow.writing.cells import chunks_of, with_columns
 
 if TYPE_CHECKING:
+    from peerdisco.dataflow.writing.exact_csv import Mapper
     from peerdisco.dataflow.writing.parquet import ParquetWriter
     from peerdisco.dataflow.writing.texts import TextWriter
 
@@ -17,15 +18,17 @@ class Content(NamedTuple):
 
     Attributes:
         tables: Reads the content as tables; it yields none if the content consists of pairs.
+        is_exact: Whether the tables are those of a dataset, which all have the same schema.
     """
 
     columns: Sequence[str]
     records: Iterable[Any]
     tables: Callable[[], Iterator[Any]]
+    is_exact: bool = False
 
 
-def write_text(content: Content, writer: TextWriter) -> None:
-    """Write content as text. Tables are read twice, first to find each column's common type."""
+def write_text(content: Content, writer: TextWriter, map_in_order: Mapper = map) -> None:
+    """Write content as text. Tables whose types may differ are read twice, to unify them."""
     tables = content.tables()
     if (first := next(tables, None)) is None:
         for records in chain([[]], chunks_of(content.records)):
@@ -34,9 +37,11 @@ def write_text(content: Content, writer: TextWriter) -> None:
         from peerdisco.dataflow.writing.parquet import common_shape
         from peerdisco.dataflow.writing.widening import concatenate_and_widen
 
-        shape = common_shape(chain([first], tables))
-        for table in content.tables():
-            writer.add_table(with_columns(concatenate_and_widen([shape, table]), content.columns))
+        tables = chain([first], tables)
+        if not content.is_exact:
+            shape = common_shape(tables)
+            tables = (concatenate_and_widen([shape, table]) for table in content.tables())
+        writer.add_tables((with_columns(table, content.columns) for table in tables), map_in_order)
     writer.finish()
 
 

@@ -6,7 +6,7 @@ It differs from the CSV of ordinary jobs only where a value would otherwise be m
 import json
 import re
 import warnings
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import chain
@@ -35,6 +35,9 @@ _SPECIAL_AT_FIRST = re.compile(r'[,;\t|"\r\n]|^\s|\s$')
 """In a header and in a single column, readers look for other delimiters, too."""
 _EMPTY = "its empty strings as nulls: write Parquet to keep them"
 
+type Mapper = Callable[[Callable[[Any], Any], Iterable[Any]], Iterator[Any]]
+"""The built-in `map`, or a function that returns the same results with threads."""
+
 
 @dataclass
 class ExactCsv:
@@ -51,19 +54,20 @@ class ExactCsv:
     _has_empty_text: bool = field(default=False, init=False)
 
     @classmethod
-    def of_file(cls, tables: Iterable[Any]) -> ExactCsv:
+    def of_file(cls, tables: Iterable[Any], map_in_order: Mapper = map) -> ExactCsv:
         """Create a formatter for tables that are written to a single file.
 
         The header marks the file as exact CSV if the values need that and the column names allow
         it.
         """
-        for table in (tables := iter(tables)):
-            if mark_header(_names(table.column_names)) is None:
-                _warn_of_changes(table.column_names, chain([table], tables))
-                break
-            if _needs_mark(table):
-                return cls(is_known=True, has_mark=True)
-        return cls(is_known=False)
+        tables = iter(tables)
+        if (first := next(tables, None)) is None:
+            return cls(is_known=False)
+        if mark_header(_names(first.column_names)) is None:
+            _warn_of_changes(first.column_names, chain([first], tables))
+            return cls(is_known=False)
+        has_mark = any(map_in_order(_needs_mark, chain([first], tables)))
+        return cls(is_known=has_mark, has_mark=has_mark)
 
     def header(self, columns: Sequence[str]) -> str:
         if self._only_name is None and len(columns) == 1:

@@ -19,7 +19,7 @@ from peerdisco.dataflow.writing.cells import (
     row_of,
     texts_of,
 )
-from peerdisco.dataflow.writing.exact_csv import ExactCsv, values_in
+from peerdisco.dataflow.writing.exact_csv import ExactCsv, Mapper, values_in
 from peerdisco.dataflow.writing.formulas import Formulas
 
 ROWS_MAX = 2048
@@ -78,24 +78,39 @@ class TextWriter:
             self._add(columns_of(records, columns), columns)
 
     def add_table(self, table: Any) -> None:
-        if self._form == "text" or table.num_rows < ARROW_ROWS_MIN or not table.num_columns:
-            for values in self._convert(table):
-                self._add(values, table.column_names)
-            return
-        from peerdisco.dataflow.columns.selecting import filter_rows
-        from peerdisco.dataflow.writing.arrow_lines import fill_lines, format_lines
+        self.add_tables([table])
+
+    def add_tables(self, tables: Iterable[Any], map_in_order: Mapper = map) -> None:
+        """Write tables. `map_in_order` may use threads, because Arrow formats without the GIL."""
+        pieces = (rows for table in tables for rows in _slice(table, ARROW_ROWS_MAX))
+        for rows, lines in map_in_order(self._format_with_arrow, pieces):
+            if lines is None:
+                for values in self._convert(rows):
+                    self._add(values, rows.column_names)
+            else:
+                self._write(self._complete(rows, lines), len(rows), rows.column_names)
+
+    def _format_with_arrow(self, rows: Any) -> tuple[Any, Any]:
+        """Return some rows and their lines, or None in place of the lines if Python is needed."""
+        is_small = rows.num_rows < ARROW_ROWS_MIN and rows.nbytes < ROWS_BYTES // 2
+        if self._form == "text" or is_small or not rows.num_columns:
+            return rows, None
+        from peerdisco.dataflow.writing.arrow_lines import format_lines
 
         is_known = self.exact is not None and self.exact.is_known
-        for rows in _slice(table, ARROW_ROWS_MAX):
-            lines = format_lines(rows, self._form, quotes_lookalikes=is_known)
-            others: list[bytes] = []
-            if lines.null_count:
-                odd_rows = (
-                    rows if lines.null_count == len(rows) else filter_rows(rows, lines.is_null())
-                )
-                for values in self._convert(odd_rows):
-                    others += map(self._encode, self._format(values, table.column_names))
-            self._write(fill_lines(lines, others), len(rows), table.column_names)
+        return rows, format_lines(rows, self._form, quotes_lookalikes=is_known)
+
+    def _complete(self, rows: Any, lines: Any) -> bytes:
+        """Join the lines that Arrow has formatted, and let Python format the missing lines."""
+        from peerdisco.dataflow.columns.selecting import filter_rows
+        from peerdisco.dataflow.writing.arrow_lines import fill_lines
+
+        others: list[bytes] = []
+        if lines.null_count:
+            odd_rows = rows if lines.null_count == len(rows) else filter_rows(rows, lines.is_null())
+            for values in self._convert(odd_rows):
+                others += map(self._encode, self._format(values, rows.column_names))
+        return fill_lines(lines, others)
 
     def finish(self) -> None:
         """End the current file."""

@@ -64,6 +64,7 @@ class QueryFacts:
         output: The job's output options, if the rows are written to a target.
         is_reused: Whether the user will run further queries on the result.
         is_shown: Whether the action only prints its rows, so that the user never sees its job.
+        is_fetched: Whether the action returns a table, and no job that the user has named.
     """
 
     query: Node
@@ -74,6 +75,7 @@ class QueryFacts:
     output: Mapping[str, Any]
     is_reused: bool
     is_shown: bool = False
+    is_fetched: bool = False
 
     @property
     def is_inline(self) -> bool:
@@ -156,9 +158,21 @@ class QueryFacts:
         is_sampled = any(isinstance(step, Read) and step.draws for step in steps)
         return not is_sampled and all(isinstance(step, _ROW_BY_ROW) for step in steps)
 
+    @property
+    def needs_no_job(self) -> bool:
+        """Whether only the rows matter, so that nobody would miss the job on the cluster."""
+        return self.is_fetched and self.is_repeatable and not self.need_of_action
+
+    @property
+    def is_in_memory(self) -> bool:
+        return all(node.source.is_in_memory for node in walk(self.query) if node.source)
+
     @cached_property
     def choices(self) -> Choices:
-        return derive_choices(self.options, None if self.resumes_statement else self.resumed)
+        choices = derive_choices(self.options, None if self.resumes_statement else self.resumed)
+        # Cached tasks must fit every action. The resumed job may have left the cast to its client.
+        is_wanted = self.resumed is not None or (self.is_fetched and not self.options.get("cache"))
+        return replace(choices, may_cast_in_client=is_wanted and not self.is_stored)
 
     @cached_property
     def room(self) -> Room:

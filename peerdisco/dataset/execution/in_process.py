@@ -1,9 +1,9 @@
-"""Runs a small query in the program's own process, when there is no cluster.
+"""Runs a small query in the program's own process. `ways.py` decides which queries qualify.
 
-Starting the embedded node costs more than such a query. The inline runner executes the same plan
-with the same operators. If the query fails, it runs again on the node, so that the user receives
-the usual error and a job that can be resumed. A query without Python functions has no side effects,
-so repeating it is harmless.
+Starting the embedded node, or sending a table to a cluster, costs more than such a query.
+The inline runner executes the same plan with the same operators. If the query fails, it runs again
+on the node, so that the user receives the usual error and a job that can be resumed. A query
+without Python functions has no side effects, so repeating it is harmless.
 """
 
 import sys
@@ -42,18 +42,19 @@ _running = ModuleLock()
 """Tasks use process-wide state, so only one query runs in the process at a time."""
 
 
-def compute_here(
-    name: str, arguments: dict[str, Any], plan: PhysicalPlan, label: Label
-) -> Result | None:
+def compute_here(name: str, arguments: dict[str, Any], plan: PhysicalPlan) -> Result | None:
     """Run a query's job in this process. Returns None if the node must run the job instead."""
     with preserved_signal_errors():
         inline_job = _run_discreetly(name, arguments)
     if inline_job is None:
         return None
     status = inline_job.job(name)
-    result = build_result(Job(name, NO_CLUSTER), inline_job.cluster, status, plan, "")
-    LOCAL_JOBS.add(status, partial(_publish, result, label))
-    return result
+    return build_result(Job(name, NO_CLUSTER), inline_job.cluster, status, plan, "")
+
+
+def offer_to_node(result: Result, label: Label) -> None:
+    """Keep a result, in case the program asks the embedded node about its job."""
+    LOCAL_JOBS.add(result.status, partial(_publish, result, label))
 
 
 def _publish(result: Result, label: Label) -> None:

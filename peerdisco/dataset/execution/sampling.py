@@ -49,7 +49,9 @@ def sample_source(step: Read, decoded: Iterable[Any], numbering: Numbering) -> I
         yield from _sample_rows(step.draws, decoded, file, start)
         return
     for table in decoded:
-        if callable(start):
+        if not step.draws[0].numbers:  # Schema inference keeps no row, so it needs no lines.
+            positions = np.zeros(len(table), np.uint64)
+        elif callable(start):
             positions = np.fromiter(map(start, range(len(table))), np.uint64, len(table))
         else:
             positions = np.arange(start, start + len(table), dtype=np.uint64)

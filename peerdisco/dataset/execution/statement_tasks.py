@@ -76,7 +76,9 @@ class StatementProcess:
             self._check_load(tables.decoded_bytes, interface)
             text = f"WITH {', '.join([*views, *self.statement.shared])} {self.statement.text}"
             query = Query(self.statement.schema, text, tables.streams)
-            whole = WholeQuery(interface.threads if RUNNING.may_start_threads else 1)
+            # DuckDB promises to keep the order of a file, but not that of a buffered table.
+            has_threads = RUNNING.may_start_threads and len(tables.streams) < len(views)
+            whole = WholeQuery(interface.threads if has_threads else 1)
             RUNNING.find_percent = whole.find_percent
             ending.callback(setattr, RUNNING, "find_percent", None)
             finish = as_part if self.is_written else as_result

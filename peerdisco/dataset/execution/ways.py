@@ -45,7 +45,8 @@ class Way:
 
     Attributes:
         rules: The cheap rules come first, because a fact is gathered only when a rule reads it.
-        column_bytes_max: The limit on the decoded Parquet columns that the query reads.
+        column_bytes_max: The limit on the decoded columns that the query reads from Parquet or
+            from a table in memory.
         other_bytes_max: The limit on the inputs in all other formats.
         files_max: The most files of one source. With 0, a sample of the files is measured.
         joined_rows_max: A join with a smaller estimated result does not count as multiplying.
@@ -124,6 +125,13 @@ NO_PREVIEW = Rule(
     "it is not `show` without options and outside a run, or it filters or combines rows",
     lambda case: not case.facts.is_preview,
 )
+NOT_FETCHED = Rule(
+    "it is not `to_pandas`, `to_polars` or `to_arrow` without options and outside a run",
+    lambda case: not case.facts.needs_no_job,
+)
+NOT_IN_MEMORY = Rule(
+    "a source is not from `from_items`, or has `tasks`", lambda case: not case.facts.is_in_memory
+)
 COPIES = Rule(
     "it writes to a tag or a folder, belongs to a run, or has `cache` or `max_failed_inputs`",
     lambda case: case.facts.needs_copies or not case.facts.is_repeatable,
@@ -176,8 +184,14 @@ EXTRA_SLOT = Way(
     other_bytes_max=128 * MIB,
 )
 PREVIEW = Way("as a preview in this process", (NO_PREVIEW, GROWTH, REMOTE))
+IN_MEMORY = Way(
+    "in this process, from memory",
+    (NOT_FETCHED, NOT_IN_MEMORY, TASK_OPTION, FUNCTION, GROWTH, SPREAD, SIZE),
+    column_bytes_max=128 * MIB,
+    other_bytes_max=4 * MIB,
+)
 IN_PLACE = Way("without an upload", (FUNCTION, COPIES, FAR, SKIPS))
-PLACES = (IN_PROCESS, PREVIEW, EXTRA_SLOT, IN_PLACE)
+PLACES = (IN_PROCESS, PREVIEW, IN_MEMORY, EXTRA_SLOT, IN_PLACE)
 """How any kind of plan may run, apart from ordinary slots and uploaded files."""
 
 
@@ -217,7 +231,8 @@ def choose(facts: QueryFacts, failed: Mapping[Way, str]) -> Choice:
 
     way = next(way for way in PLANS if admits(way, drafts.get(way, facts.stages)))
     draft = drafts.get(way, facts.stages)
-    if not admits(IN_PROCESS, draft) and IN_PROCESS not in failed and admits(PREVIEW, draft):
+    may_be_exempt = not admits(IN_PROCESS, draft) and IN_PROCESS not in failed
+    if may_be_exempt and (admits(PREVIEW, draft) or admits(IN_MEMORY, draft)):
         del obstacles[IN_PROCESS]
     admits(IN_PLACE, draft)
     if way in (SMALL_APPEND, SINGLE_TASK):  # Their limits are stricter than the extra slot's.

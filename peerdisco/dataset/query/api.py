@@ -22,11 +22,12 @@ from peerdisco.dataset.plan.query_root import mark_query
 from peerdisco.dataset.planner_bugs import reporting_planner_bugs
 from peerdisco.dataset.query.catalog import Catalog, is_frame, may_be_table
 from peerdisco.dataset.query.grammar import refuse
-from peerdisco.dataset.query.parsing import SPLIT_IT, TOO_DEEP, ResultColumn
+from peerdisco.dataset.query.parsing import SPLIT_IT, TOO_DEEP
 from peerdisco.dataset.query.script import Answer, Script, parse_script
 from peerdisco.dataset.query.summaries import build_summary
 from peerdisco.dataset.query.tables import bind_script
 from peerdisco.dataset.query.translation import translate
+from peerdisco.dataset.query.used_columns import plan_on_used_columns
 from peerdisco.dataset.sql.expressions import Sql
 from peerdisco.dataset.sql.templates import split_template
 from peerdisco.dataset.tables.schemas import visible_names
@@ -96,16 +97,15 @@ def build_query(script: Script, source: Sql, tables: Mapping[str, Any], peer: Pe
     if script.answer is Answer.TABLES:
         return _as_dataset({"name": catalog.list_tables(script)}, catalog.peer)
     try:
-        found, columns = bind_script(script, catalog)
         if script.answer is Answer.COLUMNS:
-            names, types = zip(*columns, strict=True)
+            names, types = zip(*bind_script(script, catalog)[1], strict=True)
             return _as_dataset({"column_name": names, "column_type": types}, catalog.peer)
         if script.answer is Answer.SUMMARY:
-            node = _plan_summary(
-                script, source, catalog, translate(source, found, columns), columns
-            )
+            node = _plan_summary(script, source, catalog)
         else:
-            node = translate(source, found, columns)
+            node = plan_on_used_columns(
+                script, catalog, lambda: translate(source, *bind_script(script, catalog))
+            )
     except RecursionError:
         raise BadQuery(TOO_DEEP) from None
     if node.depth >= STEPS_MAX:
@@ -114,11 +114,11 @@ def build_query(script: Script, source: Sql, tables: Mapping[str, Any], peer: Pe
     return Dataset(node if catalog.is_passed(node) else mark_query(node, source.text), catalog.peer)
 
 
-def _plan_summary(
-    script: Script, source: Sql, catalog: Catalog, rows: Node, columns: Sequence[ResultColumn]
-) -> Node:
-    """Return the plan of SUMMARIZE, given the plan and the columns of the rows to summarize."""
+def _plan_summary(script: Script, source: Sql, catalog: Catalog) -> Node:
+    """Return the plan of SUMMARIZE."""
     assert script.query is not None
+    found, columns = bind_script(script, catalog)
+    rows = translate(source, found, columns)
     titles = visible_names(rows.schema)
     if script.parameters:  # DuckDB's names for expressions would show their values.
         columns = [old._replace(name=name) for old, name in zip(columns, titles, strict=True)]

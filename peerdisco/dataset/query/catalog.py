@@ -17,6 +17,7 @@ from peerdisco.client.jobs.inputs import TablePattern
 from peerdisco.client.resolve import Peer
 from peerdisco.dataset.creating import from_items, read
 from peerdisco.dataset.dataset import Dataset
+from peerdisco.dataset.execution.running import Run
 from peerdisco.dataset.plan.nodes import Node, find_loads, walk
 from peerdisco.dataset.plan.python_steps import Function
 from peerdisco.dataset.query.file_functions import call_file_function
@@ -26,11 +27,15 @@ from peerdisco.dataset.query.parsing import Name
 from peerdisco.dataset.query.script import Script, lowercase
 from peerdisco.dataset.results import Rows
 from peerdisco.dataset.sources.deliveries import COLUMNS
+from peerdisco.dataset.sources.json_lines import is_json
 from peerdisco.dataset.sql.expressions import Tree, tree_to_sql
-from peerdisco.dataset.tables.schemas import UNKNOWN, lowercase_names
+from peerdisco.dataset.tables.schemas import UNKNOWN, lowercase_names, narrow_schema, visible_names
 from peerdisco.errors import BadQuery
 from peerdisco.spec.writing.table_folders import PARQUET
 from peerdisco_common.urls import TAG
+
+OTHER_COLUMNS = "peerdisco: other columns"
+"""Stands for the columns that were not inferred. See `used_columns.py`."""
 
 _JOBS_TAGS = "disco:"
 _TAG_PART = re.compile(r"[\w@-]+", re.ASCII)
@@ -57,6 +62,8 @@ class Catalog:
 
     Attributes:
         peer: The cluster on which the query runs, unless its action names another.
+        used_names: If set, only the columns with these names are inferred for JSON tables.
+        narrowed: The datasets of those tables.
     """
 
     def __init__(
@@ -67,6 +74,8 @@ class Catalog:
         self._datasets = [value for _, value in self._arguments if isinstance(value, Dataset)]
         self.peer: Peer = peer or next((each._peer for each in self._datasets if each._peer), None)
         self._nodes: dict[Hashable, Node] = {}
+        self.used_names: frozenset[str] | None = None
+        self.narrowed: dict[Hashable, Dataset] = {}
 
     @property
     def argument_names(self) -> list[str]:
@@ -149,10 +158,26 @@ class Catalog:
         prefix = "".join(f"{part}." for part in lowercase(script.schema))
         return sorted(name for name in names if name.lower().startswith(prefix))
 
+    def end_trial(self, *, needs_others: bool) -> None:
+        """Remove the placeholder from each narrowed table, or infer its other columns later."""
+        self.used_names = None
+        for key in self.narrowed:
+            node = self._nodes.pop(key)
+            if not needs_others:
+                self._nodes[key] = replace(
+                    node, schema=narrow_schema(node.schema, node.names - {OTHER_COLUMNS})
+                )
+
     def _open(self, key: Hashable, name: str, create: Callable[[], Dataset]) -> Node:
-        if key not in self._nodes:
-            self._nodes[key] = _typed_node(name, create())
-        return self._nodes[key]
+        if key in self._nodes:
+            return self._nodes[key]
+        dataset = self.narrowed[key] if key in self.narrowed else create()
+        if self.used_names is None or not is_json(dataset._node.source):
+            node = _typed_node(name, dataset)
+        else:
+            node = _narrowed_node(dataset, self.used_names)
+            self.narrowed[key] = dataset
+        return self._nodes.setdefault(key, node)
 
 
 def _flatten(arguments: Mapping[Any, Any], schema: Name) -> Iterator[tuple[str, Any]]:
@@ -175,6 +200,14 @@ def is_frame(value: object) -> bool:
     """Return True for a dataset, a data frame or an Arrow table."""
     # The type is asked, because the attribute of a lazy frame may compute something.
     return any(hasattr(type(value), name) for name in ("columns", "schema"))
+
+
+def _narrowed_node(dataset: Dataset, names: frozenset[str]) -> Node:
+    """Return the plan of a JSON table, with only some columns and a placeholder for the others."""
+    no_rows = replace(dataset.sample(0, seed=0)._table, wanted=sorted(names))
+    schema = Run(dataset._peer, {}).result(no_rows).schema
+    fields = [(name, schema.field(name).type) for name in visible_names(schema)]
+    return replace(dataset._table, schema=pa.schema([*fields, (OTHER_COLUMNS, pa.null())]))
 
 
 def _typed_node(name: str, dataset: Dataset) -> Node:

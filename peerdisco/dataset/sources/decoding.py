@@ -63,9 +63,14 @@ def items(whole: Sequence[Any], entries: Iterator[str]) -> Iterator[Any]:
         yield from [part] if isinstance(part, pa.Table) else map(deep_copy, part)
 
 
+def find_items(decode: Callable[..., Any]) -> Sequence[Any] | pa.Table | None:
+    """Return the list or table in memory that a decoder reads, or None for any other decoder."""
+    return decode.args[0] if isinstance(decode, partial) and decode.func is items else None
+
+
 def without_unused_columns(decode: Callable[..., Any], wanted: RequiredColumns) -> Any:
     """Return the decoder of a large table of items with fewer columns, or else the same decoder."""
-    table = decode.args[0] if isinstance(decode, partial) and decode.func is items else None
+    table = find_items(decode)
     if wanted is None or not isinstance(table, pa.Table) or table.nbytes < PRUNED_BYTES_MIN:
         return decode
     used = [index for index, name in enumerate(table.column_names) if is_wanted(name, wanted)]

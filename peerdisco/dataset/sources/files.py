@@ -13,11 +13,18 @@ from urllib.parse import unquote
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
-from peerdisco.client.jobs.inputs import Input, Location, TableFile, find_inputs, name_location
+from peerdisco.client.jobs.inputs import (
+    CheckedPath,
+    Input,
+    Location,
+    TableFile,
+    find_inputs,
+    name_location,
+)
 from peerdisco.client.jobs.output import is_external
 from peerdisco.client.jobs.splitting import open_for_ranges
 from peerdisco.client.opening import open_any
-from peerdisco.client.steps.current import read_recorded
+from peerdisco.client.steps.current import current_run, read_recorded
 from peerdisco.client.tagging.walking import expand
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.errors import BadRow, CorruptRecords, NoText, UnreadableKind
@@ -37,6 +44,7 @@ from peerdisco_common.urls import BLOB, FILE, WEB, file_path, has_scheme, is_for
 
 FILES_AT_ONCE = 16
 READ_AHEAD_BYTES = 64 << 10
+PLAIN_PATH = type(Path())
 
 
 @dataclass(frozen=True)
@@ -99,13 +107,12 @@ def pin_files(cluster: Cluster, inputs: Sequence[Input]) -> Sequence[Input]:
     in_tables: set[str] = set()
     protected: list[str] = []
     inputs, places = _find(cluster, inputs, protected=protected.append, in_table=in_tables.add)
-    names = map(name_location, places)
-    pairs = zip(places, names, strict=True)
-    return (
-        inputs
-        if protected
-        else [TableFile(name) if name in in_tables else place for place, name in pairs]
-    )
+    if protected:
+        return inputs
+    if not (in_tables or current_run()):  # A run's journal compares the types of the inputs.
+        return [CheckedPath(place) if type(place) is PLAIN_PATH else place for place in places]
+    pairs = zip(places, map(name_location, places), strict=True)
+    return [TableFile(name) if name in in_tables else place for place, name in pairs]
 
 
 def _find(

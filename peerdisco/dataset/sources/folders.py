@@ -63,10 +63,11 @@ def _list_folder(folder: str) -> list[Input]:
 def _walk(folder: Path, ancestors: tuple[Path, ...]) -> Iterator[Path]:
     if folder.resolve() in ancestors:  # a link to a folder above
         return
-    for path in sorted(folder.iterdir(), key=os.path.normcase):  # Comparing paths is slower.
-        if path.name.lower() in _CLUTTER or path.name.startswith(_CLUTTER_PREFIXES):
+    for entry in sorted(os.scandir(folder), key=lambda entry: os.path.normcase(entry.name)):
+        if entry.name.lower() in _CLUTTER or entry.name.startswith(_CLUTTER_PREFIXES):
             continue
-        if is_plain_folder(path):
+        path = folder / entry.name
+        if not entry.is_file(follow_symlinks=False) and is_plain_folder(path):
             yield from _walk(path, (*ancestors, folder.resolve()))
         else:
             yield path

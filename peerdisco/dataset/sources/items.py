@@ -104,7 +104,11 @@ def _has_objects(values: Any) -> bool:
 def _source_from_frame(frame: Any, schema: Columns | None, tasks: int) -> Source:
     declared = () if schema is None else declared_schema(schema)
     json_columns = [field.name for field in declared if field.type in (JSON, pa.string())]
-    table = copy_table(from_traced_frame(frame, json_columns))
+    table = from_traced_frame(frame, json_columns)
+    for index, (field, column) in enumerate(zip(table.schema, table.columns, strict=True)):
+        # pandas never changes strings in place, but a slice of them would be sent with the rest.
+        if not is_text(field.type) or column.get_total_buffer_size() > 2 * column.nbytes:
+            table = table.set_column(index, field, copy_table(table.select([index]))[0])
     documents = copy_document_columns(frame, table)
 
     def with_documents(names: Collection[str]) -> Source:

@@ -135,6 +135,11 @@ class Source:
         """The inputs, in a form that is valid in the current working directory."""
         return self.anchor.resolve(self.inputs)
 
+    @property
+    def is_in_memory(self) -> bool:
+        """Whether this process holds the rows, and the planner may choose their tasks."""
+        return decoding.find_items(self.read.decode) is not None and not self.has_chosen_tasks
+
     def reader_for(self, wanted: RequiredColumns) -> Callable[..., Any] | None:
         if not self.selects or self.reader is None:
             return self.reader

@@ -45,6 +45,11 @@ def check_names_are_quoted(text: str, tree: Tree | None, find_names: Names) -> N
                 raise _refusal(name, "a number", f"write +{name}")
 
 
+def may_have_bare_names(text: str, tree: Tree) -> bool:
+    """Return False if SQL passes `check_names_are_quoted`, whatever its columns are called."""
+    return bool(_ARITHMETIC.search(remove_quoted_text(text)) or any(_find_lone_numbers(tree)))
+
+
 def _refusal(name: str, meaning: str, remedy: str) -> BadQuery:
     return BadQuery(
         f"{name} is the name of a column, but without quotes SQL reads it as {meaning}. Write "

@@ -49,7 +49,14 @@ from peerdisco.worker.items.variables import (
     list_deletions,
     versions_in,
 )
-from peerdisco.worker.loading import CLASSES, BadFunctions, Function, Functions, MissingHere
+from peerdisco.worker.loading import (
+    CLASSES,
+    BadFunctions,
+    Function,
+    Functions,
+    MissingHere,
+    map_privately,
+)
 from peerdisco.worker.messages import RunTask
 from peerdisco.worker.program.definitions import Definitions, ProgramUnpickler
 from peerdisco_common.bounded import BoundedDict
@@ -489,14 +496,9 @@ def _global_functions(outer: Loaded) -> Iterator[Function]:
 
 
 def _content_of(files: Files, request: RunTask, url: str) -> mmap.mmap | bytearray:
-    """Map a blob copy-on-write, or read it into a private buffer if it is no real file."""
     try:
         with files.open_read(request.blob_paths[url]) as file:
-            try:
-                descriptor = file.fileno()
-            except AttributeError, io.UnsupportedOperation:
-                return bytearray(file.read())
-            return mmap.mmap(descriptor, 0, access=mmap.ACCESS_COPY)
+            return map_privately(file)
     except OSError as error:
         if error.errno == errno.ENOMEM:
             raise MemoryError("a large value does not fit into the job's `memory` limit") from None

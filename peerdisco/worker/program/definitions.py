@@ -22,7 +22,7 @@ from peerdisco.program import cloudpickle_internals as internals
 from peerdisco.program import submodules
 from peerdisco.program.files import Package
 from peerdisco.program.pickling import LABEL
-from peerdisco.worker.loading import CLASSES
+from peerdisco.worker.loading import CLASSES, Buffers
 from peerdisco.worker.program.class_hooks import ClassHooks
 
 MAIN = "__main__"
@@ -46,15 +46,15 @@ class Definitions:
         self.functions: list[FunctionType] = []
         """The functions of the last `load` only, or a persistent process would leak them."""
 
-    def load(self, data: bytes, modules: Sequence[str] = (), /) -> Any:
-        """Unpickle `data`.
+    def load(self, data: bytes, modules: Sequence[str] = (), buffers: Buffers = (), /) -> Any:
+        """Unpickle `data`, whose large arrays are in `buffers`.
 
         `modules` names the program's own modules, apart from `__main__`.
         """
         if data is self._last:  # a persistent process reloads `params`; keep its variables
-            return ProgramUnpickler(io.BytesIO(data), self, modules, admits=_is_unset).load()
+            return ProgramUnpickler(io.BytesIO(data), self, modules, buffers, _is_unset).load()
         self._last = data
-        return ProgramUnpickler(io.BytesIO(data), self, modules).load()
+        return ProgramUnpickler(io.BytesIO(data), self, modules, buffers).load()
 
     @property
     def modules(self) -> list[ModuleType]:

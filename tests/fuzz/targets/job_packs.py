@@ -113,7 +113,7 @@ def check_ours(data):
     assert repr(spec) == repr(read_spec(jobpack.replace_spec(data, pack, spec)))
     assert repr(spec) == repr(jobpack.parse(data[: jobpack.header_end(data) + 1]).spec)
     with suppress(jobpack.BadPack):
-        jobpack.payload(data, pack)
+        jobpack.payload(data)
     return spec
 
 
@@ -127,7 +127,7 @@ def check_discos(data):
         encode(str(error))
         return None
     assert spec == read_spec(ours)
-    assert data == jobpack.payload(ours, jobpack.parse(ours)).disco_pack
+    assert data == jobpack.payload(ours).disco_pack
     return spec
 
 

@@ -2,6 +2,8 @@
 
 import csv
 import math
+import subprocess
+import sys
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 
@@ -165,3 +167,15 @@ def test_quotes_and_empty_rows_from_other_writers_are_ignored(tmp_path, quoting)
         csv.writer(file, quoting=quoting).writerows([["a", "n"], ["", "1"], ["", ""], ["x", ""]])
     expected = [{"a": None, "n": 1}, {"a": "x", "n": None}]
     assert expected == list(read(tmp_path / "t.csv").collect(runner="inline"))
+
+
+def test_a_file_can_be_saved_while_the_program_exits(tmp_path):
+    program = (
+        "import atexit, peerdisco\n"
+        "rows = peerdisco.from_items({'n': range(50_000)}).collect(runner='inline')\n"
+        "rows.save('before.csv')\n"
+        "atexit.register(rows.save, 'after.csv')\n"
+    )
+    subprocess.run([sys.executable, "-c", program], cwd=tmp_path, check=True)
+    expected = "".join(f"{line}\n" for line in ["n", *range(50_000)])
+    assert (tmp_path / "before.csv").read_text() == (tmp_path / "after.csv").read_text() == expected

@@ -52,3 +52,15 @@ def test_an_action_lists_a_folder_once_and_the_next_one_sees_new_files(tmp_path,
     assert 1 == walked.count(tmp_path)
     sales(tmp_path, "c")
     assert 2 == query.count(runner="inline")
+
+
+def test_an_action_checks_each_file_once_and_the_next_one_sees_changes(tmp_path, monkeypatch):
+    for name in "abc":
+        (tmp_path / f"{name}.txt").write_text(name)
+    files = read(tmp_path, "files").select("content")
+    checked, access = [], os.access
+    monkeypatch.setattr(os, "access", lambda path, mode: checked.append(path) or access(path, mode))
+    assert files.count(runner="inline") == 3
+    assert [path.name for path in checked if path.suffix == ".txt"] == ["a.txt", "b.txt", "c.txt"]
+    (tmp_path / "b.txt").unlink()
+    assert files.count(runner="inline") == 2

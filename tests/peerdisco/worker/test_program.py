@@ -91,7 +91,7 @@ def packed(function, **more):
     """The payload of a job, and the warnings about it."""
     told = []
     data = jobpack.build(SPEC, {"map": function, **more}, told.append)
-    return jobpack.payload(data, jobpack.parse(data)), told
+    return jobpack.payload(data), told
 
 
 @WITH_TASKS

@@ -208,7 +208,7 @@ def prune_columns(root: Node) -> Node:
     before: read a, b, c -> filter b > 0 -> select a
     after:  read a, b    -> filter b > 0 -> select a
     """
-    needs: dict[Node, list[Any]] = {root: [None]}
+    needs: dict[Node, list[Any]] = {root: [root.wanted]}
     wanted: dict[Node, RequiredColumns] = {}
     for node in reversed(walk(root)):
         wanted[node] = None if None in needs[node] else sorted(set().union(*needs[node]))

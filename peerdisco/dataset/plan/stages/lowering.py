@@ -42,11 +42,12 @@ from peerdisco.dataset.plan.exchanges import (
 )
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.programs import Operator, Program
-from peerdisco.dataset.plan.python_steps import Function, Read, Settle, Union
+from peerdisco.dataset.plan.python_steps import Function, Read, Settle, Tabulate, Union
 from peerdisco.dataset.plan.repartitioning import Repartition
 from peerdisco.dataset.plan.sorting import ColumnRanges
 from peerdisco.dataset.plan.sql_steps import Aggregate, Step
 from peerdisco.dataset.plan.stages.fragments import Fragment, Fragments
+from peerdisco.dataset.plan.stages.parallel import get_parallel
 from peerdisco.dataset.plan.stages.scan_fusion import allows_pushdown
 from peerdisco.dataset.plan.stages.skew import list_sides
 from peerdisco.dataset.plan.stages.vectors import find_numpy_inputs
@@ -124,10 +125,16 @@ class PhysicalPlan:
     thread_obstacle: str = ""
 
 
-def lower(root: Node, *, allows_runtime_filters: bool = True) -> PhysicalPlan:
+def lower(
+    root: Node, *, allows_runtime_filters: bool = True, may_cast_in_client: bool = False
+) -> PhysicalPlan:
     """Convert a logical plan to job stages, raising BadQuery if the query is invalid."""
-    if root.is_inferring:  # Add a stage that casts the rows of all tasks to one schema.
-        root = Node(Settle(), (root,))
+    # Rows from JSON may be pickles, which the client must not load. The small tasks of a parallel
+    # step need a further stage anyway.
+    has_tables = isinstance(root.step, Tabulate) and not root.step.is_irregular
+    is_cast_later = may_cast_in_client and has_tables and not any(map(get_parallel, walk(root)))
+    if root.is_inferring and not is_cast_later:
+        root = Node(Settle(), (root,))  # This stage casts the rows of all tasks to one schema.
     fragments = Fragments(root, allows_runtime_filters=allows_runtime_filters)
     return _Lowering(fragments).plan()
 

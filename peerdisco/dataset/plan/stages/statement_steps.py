@@ -229,10 +229,25 @@ def find_thread_obstacle(root: Node) -> str:
 
     `root` is the plan that `statements.py` has bound.
     """
-    reasons = (reason for node in walk(root) for reason in _list_order_dependencies(node))
+    numbering = find_numbering_step(root)
+    nodes = (node for node in walk(root) if node is not numbering)
+    reasons = (reason for node in nodes for reason in _list_order_dependencies(node))
     if has_order(root) and isinstance(find_order_origin(root).step, Window):
         return "its rows keep the order of a window"
     return next(reasons, "")
+
+
+def find_numbering_step(root: Node) -> Node | None:
+    """Return the sort or `distinct` that breaks ties by the order of a query's only table, if any.
+
+    DuckDB guarantees that `row_number() OVER ()` follows that order. One thread then reads the
+    table, and all threads sort its rows, among which no ties remain.
+    """
+    nodes = walk(root)
+    if any(len(node.inputs) > 1 for node in nodes):
+        return None
+    numbering = (n for n in nodes if isinstance(n.step, Sort | Distinct) and _counts_rows(n))
+    return next((n for n in numbering if not find_order_origin(n.inputs[0]).inputs), None)
 
 
 def _list_order_dependencies(node: Node) -> Iterator[str]:

@@ -474,7 +474,7 @@ def _to_url(name: str) -> str:
 
 def _extract_disco_pack(data: bytes) -> bytes:
     """Return the serialized Disco job inside a serialized peerdisco job, or b"" if it has none."""
-    return jobpack.payload(data, jobpack.parse(data, python=None)).disco_pack
+    return jobpack.payload(data).disco_pack
 
 
 def _hash_pack(body: bytes) -> bytes:
