@@ -38,6 +38,7 @@ class Attempts:
         """How many deletions of a job's files fail."""
         self.lines: dict[str, dict[int, tuple[str, ...]]] = {}
         """What attempts of a job have printed and nobody has asked for yet."""
+        self.files = self  # The same fake stands in for the runner's `JobFiles`.
 
     @property
     def capacity(self):
