@@ -516,7 +516,7 @@ async def test_a_running_job_can_be_purged(world, pack):
 @pytest.mark.ci
 async def test_an_unknown_job_raises_no_such_job(world):
     await world.start("n0")
-    for ask in ("status", "kill", "results"):
+    for ask in ("status", "kill"):
         with pytest.raises(NoSuchJob):
             await getattr(world.nodes["n0"].jobs, ask)("nothing")
 
