@@ -287,7 +287,8 @@ class _Pickled:
 
 def _read(files: Files, path: str) -> _Pickled:
     with files.open_read(path) as file:
-        pack, payload = jobpack.read(file)
+        pack = jobpack.read_header(file)
+        payload = jobpack.read_payload(file)
     spec = replace(pack.spec, inputs=(), origins=(), blocks=None)
     return _Pickled(payload, pack.cloudpickle, spec, partial(_map_buffers, files, path))
 

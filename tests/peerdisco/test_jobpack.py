@@ -355,3 +355,5 @@ def test_large_buffers_follow_the_payload_and_stay_aligned(owner):
     buffers = find_buffers(memoryview(data), parts.function_buffers)
     assert pickle.loads(parts.functions, buffers=buffers)["map"] == [first, b"small", second]
     assert find_buffers(memoryview(data), parts.params_buffers) == [second]
+    with pytest.raises(BadPack, match="truncated"):
+        payload(data[:-ALIGNMENT])
