@@ -88,6 +88,8 @@ def submit_datasets():
     orders, tags = read("orders.csv"), read("tags.jsonl")
     joined = orders.join(tags, "id").unnest("tags").union(orders).distinct().filter("id > 0")
     joined.sample(0.9, seed=1).sort("id").limit(5).collect(single_task=False)
+    numbered = orders.repartition(2).with_columns(place="row_number() over ()")
+    numbered.rename({"id": "key"}).drop("day").sort("key").collect(single_task=False)
     orders.map(dict).flat_map(lambda row: [row]).map_batches(lambda batch: batch).count()
     read("orders.csv", "files", decompress=False).map(dict, parallel=True).count()
     orders.group_by("id").map_groups(lambda rows: rows).group_by().agg(total="sum(id)").take(1)
