@@ -17,7 +17,8 @@ import time
 
 from common_parts.reference import reference_s
 
-from peerdisco_sim.campaign.campaign import Campaign, processors, run_campaign, swarm_runs
+from peerdisco.host.hardware.allowance import allowed_cores
+from peerdisco_sim.campaign.campaign import Campaign, run_campaign, swarm_runs
 from peerdisco_sim.campaign.runner import Run, run_all
 from peerdisco_sim.campaign.swarm import draw_faults
 from peerdisco_sim.planted import BUGS
@@ -90,7 +91,7 @@ def measure_campaign(seeds: int) -> dict[str, object]:
     """
     campaign: Campaign = run_campaign(
         swarm_runs(1, seeds),
-        processes=processors(),
+        processes=allowed_cores(),
         repeat_share=0.02,
         is_drawn=True,
         show=lambda result: print(result.text(), flush=True),
@@ -120,7 +121,7 @@ def measure_planted(bugs: int) -> dict[str, object]:
     """
     searches = []
     for bug in itertools.islice(BUGS.values(), bugs):
-        searches.append(search(bug, processes=processors(), seeds_max=SEEDS_MAX))
+        searches.append(search(bug, processes=allowed_cores(), seeds_max=SEEDS_MAX))
         print(searches[-1].text(), flush=True)
     return {
         "planted": len(searches),

@@ -154,11 +154,11 @@ class Crowd:
         count = node.storage.health._counter.count
         counted = []
         _override(node.storage.health._counter, count=count_once)
-        _override(node, _serve_clients=nullcontext)
         _override(node.clock, run=_do_nothing)
         _override(node.membership, run=gossip_later)
         _override(node.layout_group, _lead=_do_nothing)
-        _override(node.runner, _attempt=self._tasks.attempt, _discard=lambda _: None)
+        _override(node.runner, _attempt=self._tasks.attempt)
+        _override(node.runner.files, discard=lambda _: None)
         _override(node.runner._pool, supervise=_do_nothing)
         _override(node.storage, kademlia=None)
         _override(node.storage._repair, _scan=scan_nothing)
@@ -187,5 +187,8 @@ if __name__ == "__main__":
     logging.basicConfig(level=logging.ERROR)
     gc.set_threshold(100_000)
     gc.disable()
-    with patch("peerdisco.node.node.keep_saving_members", _do_nothing):
+    with (
+        patch("peerdisco.node.node.keep_saving_members", _do_nothing),
+        patch("peerdisco.node.node._serve_clients", nullcontext),
+    ):
         asyncio.run(main(*sys.argv[1:]))

@@ -270,11 +270,8 @@ class Core:
             response = MemberList(sender=my_id, rows=(), start=start)
             return response, self._resolve_duplicate_id(start, request, now)
         if request.checksums:
-            return MemberList(
-                sender=my_id,
-                rows=(),
-                buckets=find_differing_buckets(self.members.checksums(), request.checksums),
-            ), self._collect_effects()
+            buckets = find_differing_buckets(self.members.checksums(), request.checksums)
+            return MemberList(sender=my_id, rows=(), buckets=buckets), self._collect_effects()
         # Select before merging, or the peer's own suspicions would return to it as confirmations.
         response = self._select_members(request.buckets, now)
         return response, self.merge(request, now)

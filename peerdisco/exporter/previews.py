@@ -68,10 +68,9 @@ def preview(export: Export, sources: Sources) -> Preview:
     if not compression.is_text(head):
         return _no_preview("it is not a text, a table or an image")
     sample = utf8(file).read(SAMPLE_BYTES + 1)
+    is_cut = len(sample) > SAMPLE_BYTES
     text = sample.decode(errors="backslashreplace")
-    found = _preview_rows(export.name, text, is_cut=len(sample) > SAMPLE_BYTES) or _preview_text(
-        text
-    )
+    found = _preview_rows(export.name, text, is_cut=is_cut) or _preview_text(text)
     return replace(found, formats=("csv",)) if contents.is_written_csv(export) else found
 
 

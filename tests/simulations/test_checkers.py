@@ -378,7 +378,7 @@ def test_generation_taken_from_the_wall_clock_is_a_violation(
 
     def wrong(original, self, machine, config, me, *a):
         lives = int(machine.wall_time())
-        original(self, machine, config, dataclasses.replace(me, generation=lives), *a)
+        original(self, machine, config, msgspec.structs.replace(me, generation=lives), *a)
 
     damage(monkeypatch, Node, "__init__", wrong)
     faults = [Fault(0.5, "clock_jump", "n2", {"by_s": -3600.0}), Fault(1.0, "kill", "n2")]

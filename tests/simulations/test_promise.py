@@ -82,7 +82,7 @@ def test_a_job_that_lost_all_its_voters_is_shown_until_it_is_purged():
             spread.cluster.start(name, seeds, spread.ready, {}, Place(stores=False))
         world.run_for(AGREED_S)
         voters = {spread.node(name).identity.node_id: name for name in "xyz"}
-        spread.node("x")._members.zones = lambda: voters
+        spread.node("x").members.zones = lambda: voters
         spec = JobSpec("j", "ann", (StageSpec("map", Grouping.SPLIT),), (("raw://a",),), 1, PYTHON)
         for name in (*stores, *"xyz"):
             node = spread.node(name)

@@ -4,6 +4,7 @@ import re
 import shutil
 import sys
 import sysconfig
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -114,7 +115,8 @@ def test_the_browser_saves_the_installer_of_a_node_on_loopback(
 
     tokens = connect(whole_node.address).tokens
     installer = next(one for one in whole_node.node.api.routes() if "installer" in one.path)
-    monkeypatch.setattr(installer.handler.__self__, "_pack_installer", small)
+    machine = replace(whole_node.node.machine, pack_installer=small)
+    monkeypatch.setattr(installer.handler.__self__, "_machine", machine)
     browser.call("Browser.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
     browser.visit(f"http://{whole_node.address}/nodes/add")
     assert "--offer pages-key" in browser.text

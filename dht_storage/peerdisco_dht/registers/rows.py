@@ -169,7 +169,7 @@ class AcceptorRows:
                 # Ballots of round 0 are listed as ZERO: they differ between proposals, and only the
                 # chosen proposal matters.
                 ballot = request.ballot if request.ballot.round else ZERO
-                entry = encode(NameEntry(ballot, request.listed, request.hidden))
+                entry = _encode_entry(NameEntry(ballot, request.listed, request.hidden))
                 writes.append((NAMES + request.name.encode(), entry))
                 self._notify(request.name)
         for key, row in changed.items():
@@ -348,6 +348,11 @@ class _PendingWrites:
             # A later batch may have overwritten the key, and is not durable yet.
             if self._pending.get(key, (0,))[0] == batch:
                 del self._pending[key]
+
+
+@lru_cache(ENTRIES_CACHED_MAX)
+def _encode_entry(entry: NameEntry) -> bytes:
+    return encode(entry)
 
 
 def encode_row(key: bytes, row: AcceptorRow) -> bytes:

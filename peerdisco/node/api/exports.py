@@ -455,7 +455,7 @@ class ExportsApi:
             output = jobpack.parse(await self._jobs.pack(job.name), python=None).spec.output
         export = Export(
             len(sources),
-            columns=(("part", "records")) if output else (),
+            columns=("part", "records") if output else (),
             has_items=job.items > 0,
             hides_errors=is_read_only,
             hides_commands=is_read_only and job.function == SHELL_FUNCTION,

@@ -244,7 +244,7 @@ def _advance_alarm(alarm: Alarm, holds: bool, now: float, delay_s: float) -> Ala
 
 def _finished_runs(view: ScheduleView) -> list[ScheduledRunView]:
     return [
-        run for run in view.runs if run.state in ((RunState.DONE, RunState.FAILED, RunState.KILLED))
+        run for run in view.runs if run.state in (RunState.DONE, RunState.FAILED, RunState.KILLED)
     ]
 
 

@@ -129,7 +129,7 @@ def make_aborted_result(
     )
 
 
-def list_unused(results: Iterable[Result]) -> list[str]:
+def list_unused(results: Sequence[Result]) -> list[str]:
     """Return a message for each kind of fault and each setting that no run used."""
     kinds = {kind for result in results for kind in result.faults}
     knobs = {name for result in results for name in result.knobs}

@@ -464,7 +464,7 @@ def _draw_base_schedule(
     )
     if any(spec.kind == "written" for spec in work):
         schedule = _with_full_disks(schedule)
-    if (_is_chosen(seed, "resources", RESOURCES_SHARE)) and "resources" in workloads:
+    if _is_chosen(seed, "resources", RESOURCES_SHARE) and "resources" in workloads:
         return with_resources(schedule)
     for name, share, kinds in (
         ("has items", ITEMS_SHARE, ITEM_JOBS),
@@ -489,11 +489,11 @@ def _draw_base_schedule(
 def _draw_special_work(schedule: Schedule, workloads: Mapping[str, object]) -> Schedule:
     """For some seeds, replace the workloads with one that needs special faults or settings."""
     seed = schedule.seed
-    if (_is_chosen(seed, "tombstones", TOMBSTONES_SHARE)) and "tombstones" in workloads:
+    if _is_chosen(seed, "tombstones", TOMBSTONES_SHARE) and "tombstones" in workloads:
         return with_tombstones(schedule)
-    if (_is_chosen(seed, "upgraded", UPGRADED_SHARE)) and "upgrade" in workloads:
+    if _is_chosen(seed, "upgraded", UPGRADED_SHARE) and "upgrade" in workloads:
         return _with_upgrade(schedule)
-    if (_is_chosen(seed, "schedules", SCHEDULES_SHARE)) and "schedules" in workloads:
+    if _is_chosen(seed, "schedules", SCHEDULES_SHARE) and "schedules" in workloads:
         return with_schedules(schedule)
     for name, share in (("sharing", SHARING_SHARE), ("statements", STATEMENTS_SHARE)):
         if _is_chosen(seed, name, share) and name in workloads:

@@ -148,7 +148,7 @@ class RaftChecker(Checker):
     def _on_effects(self, member: _Member, effects: list[Effect]) -> None:
         core = member.core
         self.rules.observed(member.group.name, core.me, core.term, core.log.committed)
-        if core.role.name in ((Role.CANDIDATE, Role.LEADER)):
+        if core.role.name in (Role.CANDIDATE, Role.LEADER):
             self._on_campaign(member)
         # A configuration takes force between effects, so any in this list may have formed the
         # quorum.

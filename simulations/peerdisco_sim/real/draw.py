@@ -78,7 +78,7 @@ def _target(draws: random.Random, kind: str) -> str:
 
 
 def _params(kind: str, lasts: float) -> dict[str, Value]:
-    return {name: lasts for name in (("back_s", "for_s")) if name in FAULTS[kind].params}
+    return {name: lasts for name in ("back_s", "for_s") if name in FAULTS[kind].params}
 
 
 assert not {*WEIGHTS, *WORKER_WEIGHTS} & set(IMPOSSIBLE)

@@ -253,9 +253,8 @@ class JobState:
 
     def is_final(self, stage: int) -> bool:
         """Return True if a stage's outputs are stored as replicated blobs, not as local files."""
-        is_last = stage == len(self.submitted_spec.stages) - 1 or self.commit.is_directly_after(
-            stage
-        )
+        last = len(self.submitted_spec.stages) - 1
+        is_last = stage == last or self.commit.is_directly_after(stage)
         return is_last and not (self.temporary.is_wanted or self.sampling.is_active)
 
     def totals(self, stage: int) -> Totals:

@@ -1,5 +1,7 @@
 """Who gets the installer, and that a broken one never looks complete."""
 
+from dataclasses import replace
+
 import aiohttp
 import pytest
 
@@ -36,7 +38,8 @@ async def test_a_failure_while_packing_is_noticed(whole_node, web, monkeypatch, 
             await response.read()
 
     route = next(one for one in whole_node.node.api.routes() if one.path == PATH)
-    monkeypatch.setattr(route.handler.__self__, "_pack_installer", failing)
+    machine = replace(whole_node.node.machine, pack_installer=failing)
+    monkeypatch.setattr(route.handler.__self__, "_machine", machine)
     made = await (await web.post("/api/v1/join-lines", json={})).json()
     with pytest.raises(aiohttp.ClientError):
         await download()

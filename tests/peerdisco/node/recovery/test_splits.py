@@ -48,7 +48,7 @@ def test_every_node_reports_a_split_even_if_it_has_joined_after_the_outage(site)
                 hazard.event for hazard in site.node(name).api.cluster.health().hazards
             ]
             assert list_storage_nodes(site, name) == side
-            assert len(site.node(name)._members.alive()) == len(side)
+            assert len(site.node(name).members.alive()) == len(side)
             assert site.read(name) == value
 
     site.stop("ce")
