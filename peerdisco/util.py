@@ -12,6 +12,7 @@ from typing import IO, Any, TypeVar
 
 from peerdisco.dataflow.earlier_keys import EarlierKeys
 from peerdisco.program.hints import signature
+from peerdisco_common.grouping import group_by
 
 _first, _second = itemgetter(0), itemgetter(1)
 _NO_KEY = object()
@@ -123,10 +124,7 @@ def partition(iterable: Iterable[T], group: Callable[[T], K]) -> dict[K, list[T]
         >>> partition(["a", "bc", "d"], len)
         {1: ['a', 'd'], 2: ['bc']}
     """
-    parts: dict[K, list[T]] = {}
-    for element in iterable:
-        parts.setdefault(group(element), []).append(element)
-    return parts
+    return group_by(iterable, group)
 
 
 def ilen(iterable: Iterable[Any]) -> int:

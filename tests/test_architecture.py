@@ -153,7 +153,7 @@ backup.reports tagging.tagnames tracebacks
 embedded file_cache local_jobs request_parts reused_answers transport
 
 async_ddfs cluster ddfs filesystem indexes opening parallel resolve results schedules secrets
-storage tagging tokens webhook
+storage storage_upkeep tag_requests tagging tokens webhook
 
 call_limits items job jobs local_files option_types packages remembered remembered_keys
 submitting

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from peerdisco.cli.job import resolve_job
+from peerdisco.cli.job_names import resolve_job
 from peerdisco.cli.output import client_command
 from peerdisco_common.plural import plural
 from peerdisco_common.units import size, span

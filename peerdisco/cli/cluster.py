@@ -108,11 +108,10 @@ def list_nodes(cluster: Cluster, output: Printer) -> None:
 def _builds(members: Sequence[MemberView]) -> str:
     """Return one line for each build, with the nodes that run that build."""
     from peerdisco_common.display import few, release
+    from peerdisco_common.grouping import group_pairs
     from peerdisco_common.terminal import escape_line
 
-    names: dict[str, list[str]] = {}
-    for member in members:
-        names.setdefault(release(member) or "unknown", []).append(member.name)
+    names = group_pairs((release(member) or "unknown", member.name) for member in members)
     return "\n".join(
         escape_line(f"Version {build}: {few(node_names) if len(names) > 1 else 'all nodes'}")
         for build, node_names in sorted(names.items())

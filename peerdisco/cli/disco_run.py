@@ -12,7 +12,7 @@ from typing import Any
 
 import click
 
-from peerdisco.cli.job import submit
+from peerdisco.cli.job_submit import submit
 
 JOB_NAMES = frozenset({"map", "reduce", "pipeline"})
 INPUT_NAMES = frozenset({"input", "inputs"})

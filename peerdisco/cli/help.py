@@ -14,7 +14,6 @@ HEADINGS = {
 }  # fmt: skip
 OTHER_COMMANDS = "Testing and debugging"
 """The heading of all remaining commands, including those that other packages add."""
-COMMON_OPTIONS = ("join", "data", "listen", "http", "slots")
 _SHOWS_ALL = "peerdisco.help_all"
 
 
@@ -30,7 +29,7 @@ class RootGroup(ConfiguredGroup):
         formatter.write_text((self.help or "").partition("\n")[0])
         self.format_commands(ctx, formatter)
         options = {option.name: option.get_help_record(ctx) for option in self.params}
-        records = filter(None, map(options.get, COMMON_OPTIONS))
+        records = filter(None, map(options.get, ("join", "data", "listen", "http", "slots")))
         rows = [(flags, text.partition(". ")[0].removesuffix(".") + ".") for flags, text in records]
         with formatter.section("Without a command, peerdisco starts a node. Common options"):
             formatter.write_dl(rows)

@@ -1,10 +1,7 @@
-"""The `peerdisco job` commands, and the resolution of job names such as `@` and `@?TEXT`."""
+"""The `peerdisco job` commands."""
 
-import os
 import sys
 import time
-from ast import literal_eval
-from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -23,6 +20,7 @@ from peerdisco.cli.job_insight import (
 )
 from peerdisco.cli.job_lists import list_jobs, owner_option, state_option
 from peerdisco.cli.job_logs import print_job_output, print_run_output
+from peerdisco.cli.job_names import check_named, resolve_job
 from peerdisco.cli.job_purge import (
     JobFilter,
     choose_jobs_of_runs,
@@ -32,11 +30,10 @@ from peerdisco.cli.job_purge import (
     retention,
 )
 from peerdisco.cli.job_questions import confirm_and_rerun, confirm_other_owner, yes_option
+from peerdisco.cli.job_submit import read_input_list, submit
 from peerdisco.cli.lazy import Group
-from peerdisco.cli.output import client_command, warnings_printed
+from peerdisco.cli.output import client_command
 from peerdisco.cli.stream import stream
-from peerdisco.spec.job_options import FUNCTION_OPTIONS, OPTIONS
-from peerdisco.spec.option_checks import SCRIPT
 from peerdisco.spec.shuffle.sampling import STAGE_NAMES
 from peerdisco_common.terminal import escape_line
 from peerdisco_common.units import duration, size, span
@@ -48,8 +45,6 @@ if TYPE_CHECKING:
 
 
 _GIVEN = click.core.ParameterSource.COMMANDLINE
-_PARAMETER = "job_"
-"""The prefix of job options among a command's parameters, which avoids a clash on `output`."""
 
 
 @click.group(cls=Group)
@@ -65,151 +60,7 @@ def job() -> None:
 job.add_command(list_jobs)
 job.add_command(retention)
 job.add_command(stream)
-
-
-def _load_function_option(
-    _context: click.Context, _option: click.Parameter, text: str | None
-) -> Any:
-    from peerdisco.cli.program import load_function
-
-    return None if text is None else load_function(text)
-
-
-def job_flags(names: Container[str]) -> Callable[[Callable[..., None]], Callable[..., None]]:
-    """Return a decorator that adds the flags of the named job options to a command."""
-
-    def add(command: Callable[..., None]) -> Callable[..., None]:
-        for option in reversed(OPTIONS.values()):
-            if option.name in names and (flag := option.flag) is not None:
-                alone: dict[str, Any] = {"is_flag": False, "flag_value": flag.alone}
-                command = click.option(
-                    *filter(None, [flag.short, "--" + option.name.replace("_", "-")]),
-                    _PARAMETER + option.name,
-                    type=flag.kind,
-                    metavar=flag.metavar,
-                    callback=_load_function_option if option.is_function else None,
-                    help=flag.help,
-                    **(alone if flag.alone else {}),
-                )(command)
-        return command
-
-    return add
-
-
-def given_options(parameters: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the job options that were given on the command line."""
-    return {
-        key.removeprefix(_PARAMETER): value
-        for key, value in parameters.items()
-        if key.startswith(_PARAMETER) and value is not None
-    }
-
-
-@job.command()
-@click.argument("program", metavar="[PROGRAM]", default="-")
-@click.argument("inputs", nargs=-1, metavar="[INPUT]...")
-@click.option("-n", "--name", help="Prefix of the job's name.")
-@job_flags(OPTIONS)
-@click.option("-S", "scheduler", type=(str, str), multiple=True, hidden=True)  # as in Disco
-@click.option(
-    "-P",
-    "settings",
-    type=(str, str),
-    multiple=True,
-    metavar="NAME VALUE",
-    help="Set an argument of Job.run, as in `-P params VALUE`. Can be repeated.",
-)
-@click.option("--wait", is_flag=True, help="Show progress, and print the result URLs.")
-@client_command
-def submit(
-    program: str,
-    inputs: tuple[str, ...],
-    name: str | None,
-    settings: tuple[tuple[str, str], ...],
-    wait: bool,
-    cluster: Cluster,
-    output: Printer,
-    **options: Any,
-) -> None:
-    """Submit the job that a Python file defines.
-
-    PROGRAM is FILE.py, FILE.py:CLASS or MODULE.CLASS. If the file has no Job class, the job uses
-    the file's `map` and `reduce` functions, or its `pipeline`. PROGRAM may also be a Disco job
-    pack, from a file or from standard input.
-
-    INPUT is a local file, a tag or a URL. The default is the job's own `input`. If the job has no
-    input, or if you pass `-`, inputs are read from standard input, one per line, with spaces
-    between replicas. For named inputs, pass `-P inputs "{'orders': 'orders.csv'}"`.
-
-    To print the results, run `peerdisco job results NAME --records`. With `-P runner inline`,
-    `--wait` prints the results.
-    """
-    from peerdisco.cli.program import file_of, load, load_pack
-    from peerdisco.client.errors import BadInput
-
-    if (pack := load_pack(program)) is not None:
-        from peerdisco.disco.core import Disco
-
-        job_name = Disco(cluster).submit(pack)
-        output.value({"name": job_name}, job_name)
-        return
-    given = given_options(options)
-    new_job, arguments = load(program, name, cluster, {*given, *dict(settings)})
-    # Disco's other scheduler keys have no effect.
-    if limit := dict(options.pop("scheduler")).get("max_cores"):
-        arguments["max_cores"] = _parse_argument("max_cores", limit)
-    arguments |= {key: _parse_argument(key, text) for key, text in settings}
-    arguments |= given
-    if isinstance(resumed := arguments.get("resume"), str) and resumed:
-        arguments["resume"] = _resolve_resume(
-            cluster, resumed, new_job.name, arguments.get("owner")
-        )
-    if arguments.get("packages") == SCRIPT:  # the running script is peerdisco, not PROGRAM
-        arguments["packages"] = file_of(program)
-    has_input = arguments.keys() & {"input", "inputs"} or hasattr(new_job, "input")
-    if inputs == ("-",) or not (inputs or has_input):
-        arguments["input"] = _listed_inputs()
-        if not arguments["input"]:
-            raise BadInput(f"no input: add files, tags or URLs after {program}")
-    elif inputs:
-        arguments["input"] = list(inputs)
-    with warnings_printed():
-        new_job.run(**arguments)
-    if wait and arguments.get("runner") == "inline":  # its result files vanish at exit
-        if target := arguments.get("output"):
-            _print_urls([[target]], output)
-        else:
-            output.records(new_job.wait(show=False))
-    elif wait:
-        _print_urls(new_job.wait(show=not output.json), output)
-    else:
-        output.value({"name": new_job.name}, new_job.name)
-
-
-def _resolve_resume(cluster: Cluster, given: str, name: str, owner: str | None) -> str:
-    """Resolve the value of `--resume` to a full job name.
-
-    The shorthand `@` (the newest job) is rejected if that job has another name or owner.
-
-    This check is needed because resuming does not compare the functions of the two jobs.
-    """
-    from peerdisco.client.errors import BadJob
-    from peerdisco.client.names import default_owner
-    from peerdisco.node.output_cache.names import plain_name
-
-    if (full_name := resolve_job(cluster, given)) == given:
-        return full_name
-    old = cluster.job(full_name)
-    age = span(time.time_ns() / 1e9 - old.submitted_at)
-    which = escape_line(f"{full_name}, submitted {age} ago by {old.owner}")
-    ours = plain_name(name), owner or default_owner()
-    if given == "@" and (plain_name(full_name), old.owner) != ours:
-        raise BadJob(
-            f"the newest job is {which}, but the job that you are submitting has another name or "
-            "owner. Give --resume the full name of the job that you mean"
-        )
-    click.echo(f"peerdisco: resuming {which}", err=True)
-    return full_name
+job.add_command(submit)
 
 
 @job.command()
@@ -434,7 +285,7 @@ def wait(name: str, timeout: float | None, cluster: Cluster, output: Printer) ->
     from peerdisco.client.job import Job
 
     waiting = Job(resolve_job(cluster, name), cluster)
-    _print_urls(waiting.wait(show=not output.json, timeout=timeout), output)
+    output.urls(waiting.wait(show=not output.json, timeout=timeout))
 
 
 @job.command()
@@ -453,7 +304,7 @@ def results(name: str, records: bool, cluster: Cluster, output: Printer) -> None
     if records:
         output.records(urls)
     else:
-        _print_urls(urls, output)
+        output.urls(urls)
 
 
 @job.command()
@@ -467,7 +318,7 @@ def stageresults(name: str, stage: str, cluster: Cluster, output: Printer) -> No
     """
     from peerdisco.client.job import Job
 
-    _print_urls(Job(resolve_job(cluster, name), cluster).stageresults(stage), output)
+    output.urls(Job(resolve_job(cluster, name), cluster).stageresults(stage))
 
 
 @job.command("files")
@@ -558,9 +409,9 @@ def deref(
         names = [resolve_job(cluster, name) for name in inputs or sys.stdin.read().split()]
         given: list[Any] = [urls for name in names for urls in Job(name, cluster).results()[1]]
     else:
-        given = [[url if has_scheme(url) else tag_url(url)] for url in inputs] or _listed_inputs()
+        given = [[url if has_scheme(url) else tag_url(url)] for url in inputs] or read_input_list()
     entries = expand_indexes(cluster, expand(cluster, given, token=default_token(write=False)))
-    _print_urls([replica_http_urls(cluster, urls) if resolve else urls for urls in entries], output)
+    output.urls([replica_http_urls(cluster, urls) if resolve else urls for urls in entries])
 
 
 @job.command(hidden=True)  # for Disco's users; `job show` prints more
@@ -583,7 +434,7 @@ def jobdict(name: str, cluster: Cluster, output: Printer) -> None:
 @client_command
 def kill(names: tuple[str, ...], yes: bool, cluster: Cluster, output: Printer) -> None:
     """Stop jobs. Their finished tasks stay on the disks for --resume; `purge` deletes them."""
-    _check_named(*names)
+    check_named(*names)
     for name in names:
         full_name = resolve_job(cluster, name, only_reads=False)
         if full_name != name and not yes:
@@ -652,7 +503,7 @@ def purge(
                 raise
         return full_name
 
-    _check_named(*names)
+    check_named(*names)
     if not owner and click.get_current_context().get_parameter_source("owner") is _GIVEN:
         raise click.UsageError("--owner is empty")  # an unset variable must not select all jobs
     if older_than is not None or states or owner or any(map(is_pattern, names)):
@@ -673,85 +524,3 @@ def purge(
         )
         purge_jobs([job.name for job in own_jobs], cluster, output, dry_run=dry_run)
         purge_jobs([full_name], cluster, output, dry_run=dry_run)
-
-
-def _print_urls(urls: list[list[str]], output: Printer) -> None:
-    if output.json:
-        output.value(urls)
-    else:
-        for replicas in urls:
-            click.echo("\t".join(replicas))
-
-
-def resolve_job(cluster: Cluster, name: str, *, only_reads: bool = True) -> str:
-    """Return a job's full name. `@` is the newest job, and `@?TEXT` the newest containing TEXT.
-
-    A name without `@` is resolved only if the command `only_reads`, and exactly one job matches.
-    """
-    _check_named(name)
-    if "@" not in name:
-        return _by_plain_name(cluster, name, only_reads=only_reads)
-    if not name.startswith("@"):
-        return name
-    if name == "@?":  # `job purge "@?$UNSET"` must not purge the newest job
-        raise click.UsageError(
-            "add a part of the job's name, as in @?TEXT; @ alone is the newest job"
-        )
-    wanted = name.removeprefix("@").removeprefix("?")
-    from peerdisco.client.errors import NotFound, Unavailable
-
-    for page in cluster.job_pages():
-        if page.incomplete:
-            raise Unavailable(
-                f"not all nodes respond, so {name} may not be the job you mean; use its "
-                "full name, or try again"
-            )
-        for summary in page.jobs:
-            if wanted in summary.name:
-                return summary.name
-    raise NotFound(404, f"no job name contains {wanted!r}" if wanted else "no jobs")
-
-
-def _check_named(*names: str) -> None:
-    if not all(names):  # as when a shell variable is unset
-        raise click.UsageError("the name of a job is empty; `peerdisco job list` has the names")
-
-
-def _by_plain_name(cluster: Cluster, name: str, *, only_reads: bool) -> str:
-    """Resolve a job name that lacks its `@` suffix to the full name.
-
-    This is allowed only if exactly one job has that name, and the command changes nothing.
-    """
-    from peerdisco.client.errors import NotFound, Refused, Unavailable
-    from peerdisco.client.jobs.plain_names import ask_for_full_name
-
-    pages = []
-    with suppress(Refused, Unavailable):  # the command's own request says what is wrong
-        pages = list(cluster.job_pages(f"{name}@"))
-    if not (jobs := [summary for page in pages for summary in page.jobs]):
-        return name
-    with suppress(NotFound):
-        return cluster.job(name).name  # a job pack may give its job a name without `@`
-    if only_reads and len(jobs) == 1 and not any(page.incomplete for page in pages):
-        return jobs[0].name
-    raise NotFound(404, f"unknown job {name!r}, but {ask_for_full_name(name, jobs)}")
-
-
-def _listed_inputs() -> list[Any]:
-    """Read the inputs that standard input lists, unless it is a terminal."""
-    lines = [] if sys.stdin.isatty() else [line.rstrip("\r\n") for line in sys.stdin]
-    # Spaces separate replicas, unless the line is the name of a file.
-    listed = [[line] if os.path.isfile(line) else line.split() for line in lines]
-    return [urls[0] if len(urls) == 1 else urls for urls in listed if urls]
-
-
-def _parse_argument(name: str, text: str) -> Any:
-    """Parse the text of a `-P` option as a literal or a function name, or keep it as a string."""
-    if name == "params":
-        return text
-    try:
-        return literal_eval(text)
-    except SyntaxError, ValueError:
-        from peerdisco.cli.program import load_function
-
-        return load_function(text) if name in FUNCTION_OPTIONS else text

@@ -13,8 +13,6 @@ if TYPE_CHECKING:
     from peerdisco.client.cluster import Cluster
     from peerdisco_common.rest.upkeep import LayoutPlan, LayoutRequest
 
-ACTIONS = ("drain", "remove", "add")
-
 
 @click.group()
 def layout() -> None:
@@ -64,7 +62,7 @@ def show(cluster: Cluster, output: Printer) -> None:
 
 
 @layout.command()
-@click.argument("action", type=click.Choice([*ACTIONS, "replicas"]))
+@click.argument("action", type=click.Choice(["drain", "remove", "add", "replicas"]))
 @click.argument("what", metavar="NODE|NUMBER")
 @client_command
 def plan(action: str, what: str, cluster: Cluster, output: Printer) -> None:

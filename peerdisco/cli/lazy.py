@@ -14,7 +14,6 @@ import click
 
 from peerdisco.errors import PeerdiscoError
 
-ENTRY_POINTS = "peerdisco.commands"
 LEADING = ("-M", "--master", "-t", "--token", "--peer")
 
 
@@ -164,7 +163,7 @@ class LazyGroup(Group):
             return {}
         from importlib.metadata import entry_points
 
-        return {point.name: point for point in entry_points(group=ENTRY_POINTS)}
+        return {point.name: point for point in entry_points(group="peerdisco.commands")}
 
 
 def _describe(error: OSError) -> str:

@@ -13,15 +13,17 @@ from concurrent.futures import CancelledError
 from contextlib import contextmanager, suppress
 from itertools import tee
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 import click
 
 from peerdisco.cli.command_lines import command_lines
-from peerdisco.cli.job import given_options, job_flags, resolve_job
+from peerdisco.cli.job_names import resolve_job
+from peerdisco.cli.job_submit import given_options, job_flags
 from peerdisco.cli.lazy import CommandError
-from peerdisco.cli.output import peer_command, warnings_printed
+from peerdisco.cli.output import Printer, peer_command, warnings_printed
 from peerdisco.cli.stream import contents
+from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, JobError, NotFound, PeerdiscoError
 from peerdisco.client.items import mapping
 from peerdisco.client.items.item_job import ITEM_OPTIONS
@@ -35,10 +37,6 @@ from peerdisco.worker.process.shell import Outcome, Shell
 from peerdisco_common.local_paths import is_windows
 from peerdisco_common.terminal import escape_line
 from peerdisco_common.units import parse_size
-
-if TYPE_CHECKING:
-    from peerdisco.cli.output import Printer
-    from peerdisco.client.cluster import Cluster
 
 FAILURES_COUNTED_MAX = 101
 SIGHUP = 1

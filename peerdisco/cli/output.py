@@ -45,6 +45,14 @@ class Printer:
         elif text is not None:
             click.echo(for_stream(text, sys.stdout))
 
+    def urls(self, urls: list[list[str]]) -> None:
+        """Print the replica URLs of each entry on one line."""
+        if self.json:
+            self.value(urls)
+        else:
+            for replicas in urls:
+                click.echo("\t".join(replicas))
+
     def records(
         self, urls: Iterable[Sequence[str]], reader: Reader | None = None, peer: Peer = None
     ) -> None:

@@ -10,9 +10,10 @@ import traceback
 from collections.abc import Container
 from pathlib import Path
 from types import ModuleType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from peerdisco.cli.output import warnings_printed
+from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, BadJob
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.planning import options_in, warn_of_ignored
@@ -20,9 +21,6 @@ from peerdisco.foreign.packs import is_disco_pack
 from peerdisco.program.disco_imports import install
 from peerdisco.spec.job_options import OPTIONS, Source
 from peerdisco_common.terminal import unguarded_terminal
-
-if TYPE_CHECKING:
-    from peerdisco.client.cluster import Cluster
 
 
 def load(

@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from peerdisco.cli.disco_run import RunOrSubmit
-from peerdisco.cli.job import given_options, job_flags, resolve_job
 from peerdisco.cli.job_logs import print_run_output
+from peerdisco.cli.job_names import resolve_job
+from peerdisco.cli.job_submit import given_options, job_flags
 from peerdisco.cli.output import Printer, client_command, warnings_printed
 from peerdisco.spec.job_options import RUN_OPTIONS
 from peerdisco_common.plural import plural

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 
 import click
 
-from peerdisco.cli.job import given_options, job_flags
+from peerdisco.cli.job_submit import given_options, job_flags
 from peerdisco.cli.lazy import CommandError
 from peerdisco.cli.output import Printer, draw_fitted, peer_command, warnings_printed
 from peerdisco.client.errors import BadInput, PeerdiscoError, as_bad_input

@@ -31,7 +31,6 @@ if TYPE_CHECKING:
 
 COPY_BYTES = 1 << 20
 MIB = 1 << 20
-STDIN = "-"
 LEFT_OUT_SHOWN = 20
 
 
@@ -362,7 +361,7 @@ def _entries(
         previous_name = latest_name
         latest_name = name
         if jobs:
-            from peerdisco.cli.job import resolve_job
+            from peerdisco.cli.job_names import resolve_job
             from peerdisco.client.job import Job
 
             job = resolve_job(files.cluster, name)
@@ -402,7 +401,7 @@ def _paths(names: Iterable[str], *, recursive: bool, tables: bool = False) -> It
     from peerdisco.client.storage.folders import is_table, with_tables
 
     for name in _expand_wildcards(names):
-        if name == STDIN:
+        if name == "-":
             yield sys.stdin.buffer
         elif recursive and Path(name).is_dir():
             yield from (

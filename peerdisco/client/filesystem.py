@@ -74,7 +74,6 @@ _ESCAPES = re.compile(r"(?:@@[0-9a-f]{2})+")
 # Before two hexadecimal digits the first of two dots is escaped, or `1..20` would mean `1 `.
 _ESCAPED = re.compile(r"[^A-Za-z0-9_\-@:/.]|\.(?=\.[0-9a-f]{2})")
 _TO_TAG = str.maketrans("/.", ":@")
-_NO_NAMES = ("", ".", "..")
 
 _shows_folders = ContextVar("shows_folders", default=True)
 """Whether the methods inherited from fsspec see the Parquet files inside tags."""
@@ -625,7 +624,7 @@ def _file_name(part: str) -> str:
     The result is the most readable name that is safe and converts back to the same component.
     """
     for name in (_ESCAPES.sub(_unescape, part).replace("@", "."), part.replace("@", ".")):
-        is_safe = name not in _NO_NAMES and "\0" not in name and "/" not in name
+        is_safe = name not in ("", ".", "..") and "\0" not in name and "/" not in name
         if is_safe and tag_of(name) == part:
             return name
     return part

@@ -11,6 +11,7 @@ import sys
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from http import HTTPStatus
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Literal, Self
 
@@ -69,7 +70,6 @@ PAUSE_S = 0.05
 """Pause between two status requests while progress is shown."""
 REFUSALS = range(400, 500)
 """The HTTP statuses that prove that a submission created no job. After others, a job may exist."""
-NOT_FOUND = 404
 type Streams = Callable[..., Any] | Sequence[Callable[..., Any]]
 type ByInput = Callable[..., Any] | Mapping[str, Callable[..., Any] | None]
 """A function for all inputs, or a mapping from the names in `inputs` to functions."""
@@ -381,7 +381,8 @@ class Job(Future):
         names = [view.name for view in job.stages]
         if stage not in names:
             raise NotFound(
-                NOT_FOUND, f"job {self.name} has no stage {stage!r}: it has {', '.join(names)}"
+                HTTPStatus.NOT_FOUND,
+                f"job {self.name} has no stage {stage!r}: it has {', '.join(names)}",
             )
         if job.state is JobState.READY and stage == names[-1]:
             return ResultUrls(job.results, self.cluster, self._output)
@@ -438,7 +439,7 @@ class Job(Future):
         """Return the side result that a task stored under `key`, or raise NotFound."""
         side_results = self._current_side_results()
         if key not in side_results.urls:
-            raise NotFound(NOT_FOUND, f"job {self.name} has no side result {key!r}")
+            raise NotFound(HTTPStatus.NOT_FOUND, f"job {self.name} has no side result {key!r}")
         return side_results.read(key, self.cluster)
 
     def _current_side_results(self) -> SideResultReader:
@@ -461,7 +462,9 @@ class Job(Future):
         stage = re.compile(rf"profile-{re.escape(mode) or '.*'}-\d+")
         keys = [key for key in self.oob_list() if stage.fullmatch(key)]
         if not keys:
-            raise NotFound(NOT_FOUND, f"job {self.name} has no profile: run it with profile=True")
+            raise NotFound(
+                HTTPStatus.NOT_FOUND, f"job {self.name} has no profile: run it with profile=True"
+            )
         return merge_profiles(map(self.oob_get, keys))
 
     @with_short_traceback

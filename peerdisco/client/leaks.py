@@ -13,7 +13,7 @@ from peerdisco.spec.reports.masking import list_forms
 
 def check_pack(pack: bytes) -> None:
     """Raise BadJob if a job pack contains a secret."""
-    if _find_secret([pack]):
+    if find_secret([pack]):
         from peerdisco import jobpack  # It is slow to import.
 
         name = jobpack.parse(pack, python=None).spec.name
@@ -22,7 +22,7 @@ def check_pack(pack: bytes) -> None:
 
 def check_secrets(what: str, pieces: Iterable[bytes | memoryview]) -> None:
     """Raise BadJob if data that is about to be stored contains a secret."""
-    if name := _find_secret(pieces):
+    if name := find_secret(pieces):
         raise BadJob(
             f"{what} contains the value of {name}, which would be stored without encryption. Read "
             f"os.environ[{name!r}] inside the function that needs it, and pass secrets=[{name!r}] "
@@ -30,7 +30,7 @@ def check_secrets(what: str, pieces: Iterable[bytes | memoryview]) -> None:
         )
 
 
-def _find_secret(pieces: Iterable[bytes | memoryview]) -> str:
+def find_secret(pieces: Iterable[bytes | memoryview]) -> str:
     """Return the name of a variable whose secret value is in the data, or else ""."""
     attempt = current_attempt()
     secrets = {

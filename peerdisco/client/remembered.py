@@ -62,11 +62,12 @@ class Remembered:
         listing = listing_of(self._cluster, self._name)
         if not listing.code:
             raise BadInput(f"there are no remembered results with the name {self._name!r}")
-        keys: set[bytes] = set()
-        for run in listing.runs:
-            keys.update(
-                result.key for result in self._stored.read(run) if where(*self._load(result))
-            )
+        keys = {
+            result.key
+            for run in listing.runs
+            for result in self._stored.read(run)
+            if where(*self._load(result))
+        }
         if not keys:
             return 0
         self._stored.rewrite(listing, dict.fromkeys(keys))

@@ -8,6 +8,10 @@ from peerdisco.client.errors import BadInput
 from peerdisco.client.names import owner
 from peerdisco_common.rest.messages import PROOF_HEADER, USER_HEADER, Durability
 
+COUNT_TIMEOUT_S = 120.0
+"""The timeout of requests that make the nodes count their data."""
+PAGE_SIZE = 1000
+
 
 def job_path(name: str) -> str:
     """Return the REST path of a job."""

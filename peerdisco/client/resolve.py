@@ -9,12 +9,12 @@ node finds in `identity/client`.
 """
 
 import os
+import ssl
 import sys
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property, lru_cache, partial
 from http import HTTPStatus
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -35,9 +35,6 @@ from peerdisco.host import local_tags, own_client
 from peerdisco.host.configuration import PEER, read_configuration
 from peerdisco.host.streams import open_standard_streams
 from peerdisco_common.addresses import Address, format_address
-
-if TYPE_CHECKING:
-    import ssl
 
 VARIABLE, DISCO_VARIABLE = "PEERDISCO", "DISCO_MASTER"
 EMBEDDED = local_tags.TEMPORARY

@@ -17,7 +17,6 @@ _SHORTENED = "_peerdisco_shortened"
 """Marks an expected error, whose shortened traceback no longer shows the `raise` statement."""
 _FROM_TASK = "_peerdisco_from_task"
 """Marks an error of a task that has run in this process."""
-_ENGINES = ("duckdb", "pyarrow")
 
 
 def with_short_traceback[**P, T](function: Callable[P, T]) -> Callable[P, T]:
@@ -65,7 +64,7 @@ def running_task() -> Iterator[None]:
 def _keep_frames_of_task(error: BaseException) -> None:
     """Start a traceback at the user's function, or drop it if the error is about the data."""
     entry = error.__traceback__
-    while entry is not None and not _is_foreign(entry.tb_frame, _ENGINES):
+    while entry is not None and not _is_foreign(entry.tb_frame, ("duckdb", "pyarrow")):
         entry = entry.tb_next
     if entry is not None or type(error).__module__.startswith("peerdisco"):
         error.__traceback__ = entry

@@ -110,10 +110,7 @@ class FileFormat:
 
 def detect(head: bytes, name: str = "") -> FileFormat:
     """Return the format of a file, given its first HEAD_BYTES bytes. The fallback is PLAIN."""
-    for form in FORMATS:
-        if form.matches(head, name):
-            return form
-    return PLAIN
+    return next((form for form in FORMATS if form.matches(head, name)), PLAIN)
 
 
 def identify(file: BinaryIO, name: str = "") -> tuple[FileFormat, BinaryIO]:

@@ -22,7 +22,6 @@ NAN_WARNING = (
 )
 
 _NEVER = frozenset([str, bytes, int, bool, type(None)])
-_TIMES = ("NaTType", "datetime64", "timedelta64")
 
 
 def has_nan(keys: Sequence[Any]) -> bool:
@@ -48,7 +47,7 @@ def has_nan(keys: Sequence[Any]) -> bool:
 
 
 def _may_be_nan(kind: type) -> bool:
-    return issubclass(kind, Number) or kind.__name__ in _TIMES
+    return issubclass(kind, Number) or kind.__name__ in ("NaTType", "datetime64", "timedelta64")
 
 
 def nan_last(key: Any) -> Any:

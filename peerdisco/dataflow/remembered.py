@@ -21,7 +21,6 @@ from peerdisco.spec.calls.remembered import ENTRY, FILE, HEAD, records_offset
 from peerdisco.spec.reports.counters import Counters
 
 COMPRESSED_BYTES_MIN = 512
-_CELLS = (str, bytes, bytearray, int, float)
 _CELL_MODULES = ("datetime", "decimal", "uuid", "numpy")
 """Columns can also hold the values of these modules."""
 
@@ -118,7 +117,7 @@ def _as_cell(value: Any, parents: tuple[int, ...]) -> Any:
         value = as_plain(value)
     kind: Any = type(value)
     has_column_type = any(base.__module__ in _CELL_MODULES for base in kind.__mro__)
-    if value is None or isinstance(value, _CELLS) or has_column_type:
+    if value is None or isinstance(value, (str, bytes, bytearray, int, float)) or has_column_type:
         return value
     if isinstance(value, dict):
         return {str(key): _as_cell(item, parents) for key, item in value.items()}

@@ -155,10 +155,7 @@ def _signature(column: Sequence[Any]) -> str | None:
         return None
     if float in numbers and 0.0 in column:
         return None  # 0.0 == -0.0
-    return next((kind.__name__ for kind in _PLAIN_ORDER if kind in numbers), "plain")
-
-
-_PLAIN_ORDER = (int, bool, float)
+    return next((kind.__name__ for kind in (int, bool, float) if kind in numbers), "plain")
 
 
 def _in_order(keys: list[Any], values: list[Any], counts: list[int]) -> Batch:

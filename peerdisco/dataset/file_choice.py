@@ -17,6 +17,7 @@ from dataclasses import dataclass, replace
 from peerdisco.client.errors import BadInput
 from peerdisco.client.table_ids import unify_scheme
 from peerdisco.dataset.sources.deliveries import COPY, NAME, NEW, Delivery, Record, split_version
+from peerdisco_common.grouping import group_pairs
 from peerdisco_common.plural import plural
 from peerdisco_common.rest.file_names import without_compression
 from peerdisco_common.urls import has_scheme
@@ -50,11 +51,13 @@ class FileChoice:
         self.files = files
         self._names = dict(_match_names(files, record))
         """The name in the table's rows, by the name of the file."""
-        self._originals: dict[str, list[str]] = {}
+        self._originals = group_pairs(
+            (contents, name)
+            for name, versions in record.items()
+            for _, contents in map(split_version, versions)
+            if contents
+        )
         """The names in the table's rows, by their contents."""
-        for name, versions in record.items():
-            for contents in filter(None, (split_version(version)[1] for version in versions)):
-                self._originals.setdefault(contents, []).append(name)
         self.unchanged: dict[str, Delivery] = {}
         self.unknown = [file for file in files.values() if not self._note_if_unchanged(file)]
         self.copies: dict[str, str] = {}

@@ -231,12 +231,11 @@ def _inspect_good_files(load: Load, inspect: Inspect) -> tuple[Load, Source | No
     """Set the unreadable files aside, because only the action knows if they may be skipped."""
     if not load.files:
         return load, None
-    try:
+    # If no single file is at fault, the last line raises the error again.
+    with suppress(BadInput, BadQuery):
         source = inspect(load.inputs)
         if not source.lacks_declared:  # Such a file would be an error if it arrived alone.
             return load, source
-    except BadInput, BadQuery:
-        pass  # If no single file is at fault, the last line raises the error again.
     errors = {key: _find_error(file, inspect) for key, file in load.files.items()}
     load = load.without({key: error for key, error in errors.items() if error})
     return load, inspect(load.inputs) if load.files else None

@@ -115,8 +115,7 @@ def _run_job(nodes: list[DaemonProcess], text: Path, size: int, echo: Echo) -> D
     job_s = time.monotonic() - began
     echo(f"The job finished after {job_s:.1f} s. Counting again in one process to compare ...")
     counted = Counter(dict(result_iterator(results)))
-    expected = _plain_count(text)
-    exact = counted == expected
+    exact = counted == _plain_count(text)
     echo(f"  {len(counted)} words: " + ("every count is exact." if exact else "COUNTS DIFFER!"))
     stages = {stage.name: stage.total for stage in job.status().stages}
     survivor = next(node for node in nodes if node is not victim)
@@ -178,11 +177,8 @@ def _wait_for_successor(job: Job, victim: str, killed_at: float) -> tuple[JobVie
 
 def _plain_count(text: Path) -> Counter[str]:
     """Count the words in one process, escaping undecodable bytes as a job does."""
-    counts: Counter[str] = Counter()
     with text.open(encoding="utf-8-sig", errors="backslashreplace", newline="\n") as lines:
-        for line in lines:
-            counts.update(line.split())
-    return counts
+        return Counter(word for line in lines for word in line.split())
 
 
 def _names(nodes: list[DaemonProcess]) -> str:

@@ -7,6 +7,7 @@ import builtins
 import io
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
+from http import HTTPStatus
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -30,8 +31,6 @@ from peerdisco_common.urls import DISCO, RAW, unwrap_text, wrap_text
 
 Entries = list[list[str]]
 
-BAD_REQUEST = 400
-NOT_FOUND = 404
 DELETED = "deleted"
 
 
@@ -126,7 +125,7 @@ class DDFS:
         try:
             return self._files.exists(tag)
         except client.Refused as refusal:
-            if refusal.status != BAD_REQUEST:
+            if refusal.status != HTTPStatus.BAD_REQUEST:
                 raise
             return False
         except InvalidTag:
@@ -159,7 +158,7 @@ class DDFS:
         """
         if attr.startswith("ddfs:") and attr not in (URLS, *TOKENS):
             raise client.NotFound(
-                NOT_FOUND,
+                HTTPStatus.NOT_FOUND,
                 f"tags have no attribute {attr}: choose a name without ddfs: at its start",
             )
         self._files.setattr(tag, attr, val, token)

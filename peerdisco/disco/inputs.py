@@ -2,6 +2,7 @@
 
 from collections import deque
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any
 
 from peerdisco.client.cluster import Cluster
@@ -45,7 +46,7 @@ def _reachable(cluster: Callable[[], Cluster], entry: Any) -> list[Any]:
     url = entry[0] if isinstance(entry, list) and entry else entry
     if not (isinstance(url, str) and istag(url)) or parse_tag(url).token is not None:
         return [entry]
-    try:
+    with suppress(Refused):  # the tag is missing or protected; submitting the job handles both
         cluster().attributes(parse_tag(url).name)
         try:
             deque(expand(cluster(), [url]), maxlen=0)
@@ -53,6 +54,4 @@ def _reachable(cluster: Callable[[], Cluster], entry: Any) -> list[Any]:
             reachable = list(expand(cluster(), [url], ignore_missing=True))
             warn(f"{url} links to a tag that does not exist, which is skipped: {error}")
             return reachable
-    except Refused:  # the tag is missing or protected; submitting the job handles both
-        pass
     return [entry]

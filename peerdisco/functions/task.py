@@ -150,14 +150,20 @@ def values_with(prefix: str) -> tuple[bytes, ...]:
     The values are sorted and distinct. All tasks of one process receive the same tuple object,
     until the earlier stages store different results.
     """
-    facts = Task.unasked
-    assert facts is not None
+    facts = task_facts()
     version = facts.jobname, facts.stage, facts.put_version, prefix
     if facts.put_version is None or (values := _known_values.use(version)) is None:
         results = RUNNING.ask(prefix + ANY)
         values = tuple(sorted({results[key] for key in results if key.startswith(prefix)}))
         _known_values[version] = values
     return values
+
+
+def task_facts() -> TaskFacts:
+    """Return `Task.unasked`, for code that runs only within a task."""
+    facts = Task.unasked
+    assert facts is not None
+    return facts
 
 
 def forget_values() -> None:

@@ -20,7 +20,6 @@ One holds the class's line number, and the other lists attribute names in an unp
 _GLOBAL_OPCODES = frozenset(
     {"LOAD_GLOBAL", "STORE_GLOBAL", "DELETE_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"}
 )
-_CONSTANT_OPCODES = ("LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT")
 _IMPORT = dis.opmap["IMPORT_NAME"]
 _PROLOGUE = ("MAKE_CELL", "COPY_FREE_VARS", "RETURN_GENERATOR", "POP_TOP", "EXTENDED_ARG")
 _RESUME_CACHE = re.findall(rb"(?s)..((?:\0\0)*)", (lambda: None).__code__.co_code)[0]
@@ -113,7 +112,7 @@ def import_statements(function: FunctionType) -> Iterator[tuple[str, tuple[str, 
         # An import is preceded by two constants: its relative level and the imported names.
         constants: list[object] = []
         for step in _instructions(code):
-            if step.opname in _CONSTANT_OPCODES:
+            if step.opname in ("LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT"):
                 constants = [*constants[-1:], step.argval]
             elif step.opname == "IMPORT_NAME" and len(constants) == 2:
                 level, names = constants

@@ -20,7 +20,6 @@ from typing import NamedTuple
 
 LOOKUPS_REMEMBERED_MAX = 1000
 
-_METADATA_FOLDERS = (".dist-info", ".egg-info")
 _NAME = re.compile(r"[A-Za-z0-9][\w.-]*")
 _FOR_EXTRA = re.compile(r";.*\bextra\s*==")
 _SECTION_OF_EXTRA = re.compile(r"^\[[^:][^[]*", re.MULTILINE)
@@ -193,7 +192,7 @@ def _list_metadata(folder: str, stamp: int) -> dict[str, list[str]]:
     entries: dict[str, list[str]] = {}
     with suppress(OSError, ValueError):
         for entry in sorted(os.listdir(folder or os.curdir)):
-            if entry.endswith(_METADATA_FOLDERS) and _NAME.match(entry):
+            if entry.endswith((".dist-info", ".egg-info")) and _NAME.match(entry):
                 name = entry.rpartition(".")[0].partition("-")[0]
                 entries.setdefault(normalise_name(name), []).append(entry)
     for versions in entries.values():

@@ -16,7 +16,6 @@ from peerdisco.program.type_pickling import by_value
 
 INTERNAL = re.compile(r"_[^_].*_")
 """Matches the `_sunder_` names, which the `enum` module reserves."""
-_MIXED_IN = (int, float, complex, str, bytes)
 
 
 def add_members(kind: type[Enum], reduced: tuple[Any, ...]) -> None:
@@ -38,7 +37,7 @@ def add_constructor(kind: Any, members: dict[str, Any]) -> None:
     """
     base = kind._member_type_
     is_plain = base.__new__ is object.__new__
-    differs = base in _MIXED_IN and any(
+    differs = base in (int, float, complex, str, bytes) and any(
         base.__getnewargs__(member) != (member._value_,) for member in kind
     )
     if base is object or not members or not (is_plain or differs):

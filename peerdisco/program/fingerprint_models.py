@@ -10,7 +10,6 @@ from typing import Any
 SCHEMA = "__pydantic_core_schema__"
 
 _CLASSES_WITH_SCHEMAS = ("SchemaValidator", "SchemaSerializer", "TypeAdapter", "Decorator")
-_REFERENCES = ("ref", "schema_ref", "cls_ref")
 _USER_VALUE_KEYS = ("default", "expected", "members", "metadata", "custom_error_context", "config")
 """The schema keys that may hold arbitrary values from the user, which must stay unchanged."""
 
@@ -34,7 +33,7 @@ def without_addresses(part: Any, numbers: dict[str, int]) -> Any:
     # A dict without a "type" string may map field names, such as "default", to their schemas.
     is_schema = type(part.get("type")) is str
     for name, value in part.items():
-        if name in _REFERENCES and type(value) is str:
+        if name in ("ref", "schema_ref", "cls_ref") and type(value) is str:
             copy[name] = numbers.setdefault(value, len(numbers))
         elif not (is_schema and name in _USER_VALUE_KEYS):
             copy[name] = without_addresses(value, numbers)

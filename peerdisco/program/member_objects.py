@@ -19,7 +19,6 @@ from peerdisco.program.type_pickling import by_value
 type MakePickler = Callable[[Any, Callable[[Any], object]], Any]
 """A function that creates a pickler, given a file and a `persistent_id` function."""
 
-_DEFINITIONS = (type, FunctionType, BuiltinFunctionType, ModuleType)
 _LOAD_HOOKS = ("__setstate__", "__reduce__", "__reduce_ex__", "__new__")
 _ON_EVERY_NODE = frozenset({*sys.stdlib_module_names, "cloudpickle", "peerdisco"})
 
@@ -39,7 +38,7 @@ def may_fail_to_load(value: object, own_modules: Collection[str]) -> bool:
 
 
 def _is_definition(value: object) -> bool:
-    return issubclass(type(value), _DEFINITIONS)
+    return issubclass(type(value), (type, FunctionType, BuiltinFunctionType, ModuleType))
 
 
 def _module_of(value: Any) -> str:

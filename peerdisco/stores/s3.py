@@ -37,8 +37,7 @@ class S3Store(ObjectStore):
         try:
             super().put(source)
         except KeyboardInterrupt, SystemExit:  # s3fs aborts its upload only after errors
-            key = self._object("")["Key"]
-            self._abort_listed(key, exact=True)
+            self._abort_listed(self._object("")["Key"], exact=True)
             raise
 
     def remove(self, paths: Sequence[str]) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Generator
 from contextlib import suppress
 
 from peerdisco.dataflow.segments import Segment
-from peerdisco.worker.inputs.entries import open_input
+from peerdisco.worker.inputs.opening import open_input
 from peerdisco.worker.inputs.remote_inputs import RemoteInputs
 from peerdisco.worker.output.folder import Folder
 from peerdisco.worker.tasks import Task

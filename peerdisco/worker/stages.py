@@ -48,6 +48,7 @@ from peerdisco.worker.output.parts import TableParts
 from peerdisco.worker.returned import check_has_run, check_no_records
 from peerdisco.worker.sampling import SamplingTask
 from peerdisco.worker.tasks import Task
+from peerdisco_common.grouping import group_pairs
 
 if TYPE_CHECKING:
     from peerdisco.dataflow.columns.collect import TableCollector
@@ -146,11 +147,11 @@ class StageTask(Task):
 
         `input_hook` determines their order.
         """
-        labelled: dict[int, list[LocalInput]] = {}
         ignores_labels = hasattr(type(self._stage.process), "peerdisco_ignores_labels")
         is_range = self._stage.reads_range or ignores_labels
-        for label, local in self.arrived:
-            labelled.setdefault(self._assignment.label if is_range else label, []).append(local)
+        labelled = group_pairs(
+            (self._assignment.label if is_range else label, local) for label, local in self.arrived
+        )
         self.arrived = []
         hook = self._stage.input_hook
         for label in list(labelled) if hook is None else hook(state, list(labelled)):

@@ -27,7 +27,6 @@ from peerdisco_common.urls import FILE, file_path
 
 BLOBS, MANIFESTS, PARTIAL = "blobs", "backups", "partial"
 PARTIAL_NAME = re.compile(r"[0-9a-f]{32}\.part(\.upload)?")
-NOT_OUTSIDE = ("ddfs://", "tag://")
 FILE_MODE = 0o600
 FOLDER_MODE = 0o700
 
@@ -77,7 +76,7 @@ class BackupTarget:
     def __init__(self, place: str | os.PathLike[str]) -> None:
         text = os.fspath(place)
         self.name = re.sub(r"(?<=://)[^/]*@|(?<=\?).*", "", text) if "://" in text else text
-        if not text or text.startswith(NOT_OUTSIDE):
+        if not text or text.startswith(("ddfs://", "tag://")):
             raise BadInput(f"backups need a folder or a URL outside the cluster; got {text!r}")
         self._folder: BackupFolder
         if text.startswith(FILE) or "://" not in text:

@@ -467,13 +467,11 @@ def _drain(queue: deque[_Waiting]) -> list[_Waiting]:
 
 
 def _resolve(promise: Promise, value: Any) -> None:
-    try:
+    with suppress(InvalidStateError):  # the executor broke meanwhile
         if isinstance(value, Failure):
             promise.set_exception(value.exception)
         else:
             promise.set_result(value)
-    except InvalidStateError:  # the executor broke meanwhile
-        pass
 
 
 def _fail(promises: Iterable[Promise], error: BaseException) -> None:

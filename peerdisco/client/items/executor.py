@@ -28,8 +28,6 @@ from peerdisco.client.waiting import create_future, take_next
 from peerdisco.messages import Capacity, Resources
 from peerdisco.spec.resources import tasks_at_once
 
-JOB_PREFIX = "executor"
-
 
 class Executor(futures.Executor):
     """A `concurrent.futures.Executor` that runs calls on a cluster.
@@ -75,7 +73,7 @@ class Executor(futures.Executor):
         self._cluster = cluster = connect(peer)
         given = {**options, "show_output": show_output}
         new_job = partial(
-            ItemJob.for_calls, initializer, tuple(initargs), JOB_PREFIX, cluster, given
+            ItemJob.for_calls, initializer, tuple(initargs), "executor", cluster, given
         )
         calls = new_job().calls  # refuses bad options; a job is submitted only with its first calls
         self._resources_per_call = _resources_per_call(given)

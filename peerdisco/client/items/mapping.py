@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Itera
 from concurrent.futures import Future
 from contextlib import closing, contextmanager, suppress
 from functools import partial
+from http import HTTPStatus
 from typing import Any, Literal, NoReturn, SupportsIndex, Unpack, overload
 
 from peerdisco.client.cluster import Cluster
@@ -28,7 +29,7 @@ from peerdisco.client.items.echo import Echo
 from peerdisco.client.items.item_job import Failure, ItemJob
 from peerdisco.client.items.iterators import Counted, in_threads
 from peerdisco.client.items.resumption import Resumed
-from peerdisco.client.job import NOT_FOUND, Job
+from peerdisco.client.job import Job
 from peerdisco.client.jobs import left_running
 from peerdisco.client.jobs.future import VERSION_NEVER
 from peerdisco.client.jobs.links import link_to_job
@@ -435,7 +436,9 @@ class Map[T]:
         ahead: deque[tuple[DoneBatch, Future[bytes | None]]] = deque()
         while True:
             if self._is_purged:  # its blobs could still be read, until the nodes collect them
-                raise NotFound(NOT_FOUND, f"map {self.name} was purged, with its results")
+                raise NotFound(
+                    HTTPStatus.NOT_FOUND, f"map {self.name} was purged, with its results"
+                )
             with self._waiting():
                 if ahead:
                     batch, download = ahead.popleft()
@@ -689,7 +692,7 @@ def _find_unique_map(cluster: Cluster, name: str) -> str:
         hint = "`peerdisco job list` shows all jobs"
         if cluster.ends_with_us:
             hint = "an embedded node has only the maps of the program that started it"
-        raise NotFound(NOT_FOUND, f"no map is named {name!r}; {hint}")
+        raise NotFound(HTTPStatus.NOT_FOUND, f"no map is named {name!r}; {hint}")
     if len(jobs) == 1:
         return jobs[0].name
     raise BadJob(ask_for_full_name(name, jobs))

@@ -12,6 +12,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Se
 from dataclasses import dataclass
 from functools import partial
 from glob import glob
+from http import HTTPStatus
 from itertools import groupby
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
@@ -61,7 +62,6 @@ if TYPE_CHECKING:
 Input = str | Path | Sequence[str]
 """One input: a name or URL, or the URLs of its replicas."""
 
-BAD_REQUEST = 400
 FILES_PER_SLOT = 4
 """CSV files are not split if there are at least this many of them per slot."""
 HINT_SIMILARITY, TYPO_SIMILARITY = 0.6, 0.7
@@ -516,7 +516,7 @@ def _tag_exists(cluster: Cluster, name: str) -> bool:
         return True
     except Refused as refusal:
         # A bad request means that no tag can have this name.
-        if isinstance(refusal, NotFound) or refusal.status == BAD_REQUEST:
+        if isinstance(refusal, NotFound) or refusal.status == HTTPStatus.BAD_REQUEST:
             return False
         raise
     return True

@@ -10,6 +10,7 @@ import re
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Sequence
 from functools import cache
+from http import HTTPStatus
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -60,7 +61,6 @@ from peerdisco_common.urls import FILE, file_path, has_scheme, is_foreign, split
 
 _STAGED = re.compile(rf"(?<![^/]){TEMPORARY}/[0-9a-f]{{8}}/[^/]+\Z")
 _RECORD = re.compile(rf"(?<![^/]){WRITES}/[0-9a-f]{{8}}-[0-9a-f]{{16}}\Z")
-CONFLICT = 409
 RACES_MAX = 16
 """How many times an inline job tries to update a tag that others are changing concurrently."""
 
@@ -198,7 +198,7 @@ def store_parts(
             )
             return
         except Refused as refusal:
-            if refusal.status != CONFLICT:
+            if refusal.status != HTTPStatus.CONFLICT:
                 raise
     raise BadJob(
         f"other writers keep changing the output {spec.output}. Nothing was written: try again"

@@ -231,8 +231,7 @@ class _Recipes:
                     values[f"{key} of the input {name!r}"] = value
         if "required_files" in values:
             values["required_files"] = dict(sorted(values["required_files"].items()))
-        required = values.get("required_modules", ())
-        if modules := list(imported_modules((), required)):
+        if modules := list(imported_modules((), values.get("required_modules", ()))):
             values["the code of required_modules"] = modules
         return values
 

@@ -18,9 +18,10 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO
+from typing import Any, BinaryIO
 from urllib.parse import unquote, urlsplit
 
+from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, as_bad_input
 from peerdisco.client.simulating import check_write
 from peerdisco.client.steps.current import Steps
@@ -40,9 +41,6 @@ from peerdisco.spec.writing.written_output import EXTENSIONS, FORMATS, PARQUET, 
 from peerdisco.stores.urls import open_store
 from peerdisco_common.local_paths import from_url_path, with_slashes
 from peerdisco_common.urls import FILE, has_scheme
-
-if TYPE_CHECKING:
-    from peerdisco.client.cluster import Cluster
 
 GZIP_LEVEL = 6
 THREADS_MAX = 8

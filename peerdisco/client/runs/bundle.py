@@ -80,7 +80,9 @@ class Bundle:
         paths = find_left_behind(self._sources, self._root, arguments, self._sent)
         if self._project is not None:  # Its rules may leave out a module, such as local settings.
             imported = set(find_imported_files(self._sources, self._folder))
-            paths += sorted(path for path in imported if self._stays_behind(path))
+            paths += sorted(
+                path for path in imported if path.is_file() and path.resolve() not in self._sent
+            )
         if paths:
             names = [os.path.relpath(path) for path in paths]
             advice = "--file PATH" if self._project else "--file PATH, or --project FOLDER"
@@ -107,9 +109,6 @@ class Bundle:
     def _has_broken_first_line(self, name: str) -> bool:
         is_script = self.files[name].startswith(b"#!") and not name.endswith(".py")
         return is_script and self.files[name].partition(b"\n")[0].endswith(b"\r")
-
-    def _stays_behind(self, path: Path) -> bool:
-        return path.is_file() and path.resolve() not in self._sent
 
     def _add_project(self, project: Path) -> None:
         from peerdisco.client.runs.project import list_project  # Its library is slow to import.

@@ -42,11 +42,12 @@ def find_left_behind(
     # The current directory may be far too large to search as a whole.
     named |= {(Path.cwd(), name) for _, name in named if "**" not in name}
     folders_with_sent_files = {folder for path in sent for folder in path.parents}
-    found = set()
-    for folder, name in named:
-        for path in _expand(folder, name):
-            if path.resolve() not in sent and path.resolve() not in folders_with_sent_files:
-                found.add(path)
+    found = {
+        path
+        for folder, name in named
+        for path in _expand(folder, name)
+        if path.resolve() not in sent and path.resolve() not in folders_with_sent_files
+    }
     return sorted(path for path in found if found.isdisjoint(path.parents))
 
 

@@ -13,6 +13,7 @@ none of them does.
 import functools
 import http.client
 import math
+import ssl
 import sys
 import threading
 import time
@@ -23,7 +24,6 @@ from contextlib import contextmanager
 from dataclasses import replace
 from http.client import HTTPResponse
 from types import NoneType
-from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
 import msgspec
@@ -72,10 +72,6 @@ from peerdisco_common.rest.messages import (
     MemberState,
     Problem,
 )
-
-if TYPE_CHECKING:
-    import ssl
-
 
 RESPONSE_TIMEOUT_S = 30.0
 """Idle timeout of a response; it applies even if the node passes its health checks."""
@@ -140,7 +136,8 @@ class Session:
         self._addresses = list(dict.fromkeys((*target.addresses, *known_nodes.load(target))))
         self._idle: list[Connection] = []
         self._context: ssl.SSLContext | None = None
-        self._cluster = ""
+        self.cluster_id = ""
+        """The ID of the cluster, or an empty string if no node has responded yet."""
         self.is_replaced = False
         self.is_embedded = False
         self._has_warned = False
@@ -164,11 +161,6 @@ class Session:
         """The addresses of all known nodes, with the preferred node first."""
         with self._lock:
             return tuple(self._addresses)
-
-    @property
-    def cluster_id(self) -> str:
-        """The ID of the cluster, or an empty string if no node has responded yet."""
-        return self._cluster
 
     def call[T](
         self,
@@ -365,7 +357,7 @@ class Session:
             if kinds == {_OtherCluster} and busy is None:
                 raise WrongCluster(f"{reason}. A new Job, DDFS or connect() will use that cluster.")
             retry_s = self._retry_timeout_s
-            if not self._cluster and last_busy is None:
+            if not self.cluster_id and last_busy is None:
                 retry_s = min(retry_s, FIRST_CONTACT_TIMEOUT_S)
             now = time.monotonic()
             if now >= deadline or (now - started > retry_s and _StaleConnection not in kinds):
@@ -480,10 +472,10 @@ class Session:
 
     def _check_cluster(self, response: HTTPResponse) -> None:
         cluster = response.headers.get(CLUSTER_HEADER, "")
-        if cluster and self._cluster not in ("", cluster):
+        if cluster and self.cluster_id not in ("", cluster):
             response.close()
             raise _OtherCluster("belongs to another cluster")
-        self._cluster = self._cluster or cluster
+        self.cluster_id = self.cluster_id or cluster
 
     def _check_clock(self, address: Address, response: HTTPResponse) -> None:
         """Use a node that its clock cuts off from the cluster only as the last resort."""

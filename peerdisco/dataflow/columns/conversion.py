@@ -5,7 +5,6 @@
 
 import ast
 import json
-from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from decimal import Decimal
@@ -36,6 +35,7 @@ from peerdisco.dataflow.columns.nesting import (
 from peerdisco.dataflow.errors import shown
 from peerdisco.dataflow.values.models import MISSING_TYPES
 from peerdisco.native import types_of
+from peerdisco_common.grouping import group_pairs
 
 _FAILURES = (pa.ArrowInvalid, ValueError, TypeError, ArithmeticError, NotImplementedError)
 _LISTS = (list, tuple, set, frozenset, np.ndarray)
@@ -239,9 +239,7 @@ def _build_flat_array(values: Sequence[Any], value_class: type) -> pa.Array:
 
 def _build_by_class(values: Sequence[Any], kind: pa.DataType, has_json: bool) -> pa.Array:
     """Convert the values of each Python class separately, since Arrow would first coerce them."""
-    places: dict[type, list[int]] = defaultdict(list)
-    for place, value in enumerate(values):
-        places[type(value)].append(place)
+    places = group_pairs((type(value), place) for place, value in enumerate(values))
     parts = [
         _build_array([values[index] for index in indexes], kind, has_json)
         for indexes in places.values()

@@ -19,8 +19,6 @@ from peerdisco.dataflow.columns.json_types import has_json
 NULLABLE = b"peerdisco.nullable"
 """Marks a field whose missing values are `pandas.NA`, as those of `Int64` are."""
 
-_EXTENSION = b"ARROW:extension:name"
-
 
 def from_frame(frame: Any) -> pa.Table:
     """Convert a DataFrame to an Arrow table, which may share memory with the DataFrame.
@@ -99,7 +97,7 @@ def typed_batches(batches: Iterable[Any]) -> Iterator[Any]:
 
 
 def _lacks_pandas_types(schema: pa.Schema) -> bool:
-    names = ((field.metadata or {}).get(_EXTENSION, b"") for field in schema)
+    names = ((field.metadata or {}).get(b"ARROW:extension:name", b"") for field in schema)
     return any(name.decode(errors="replace") in PANDAS_TYPES for name in names)
 
 

@@ -13,12 +13,11 @@ _NANOSECONDS_PER_UNIT = {"milliseconds": 10**6, "microseconds": 10**3}
 
 def empty_columns(metadata: Any) -> set[str]:
     """Return the lower-case names of the flat columns that contain nothing but nulls."""
-    empty = set()
-    for number, column in enumerate(metadata.schema):
-        is_flat = column.path == column.name
-        if is_flat and all(map(_is_all_null, _chunks(metadata, number))):
-            empty.add(column.name.lower())
-    return empty
+    return {
+        column.name.lower()
+        for number, column in enumerate(metadata.schema)
+        if column.path == column.name and all(map(_is_all_null, _chunks(metadata, number)))
+    }
 
 
 def columns_with_large_values(metadata: Any) -> set[str]:

@@ -5,6 +5,7 @@ that may hide long strings in this way are sampled. Other columns cost no read.
 """
 
 from collections.abc import Collection, Iterable
+from contextlib import suppress
 from itertools import accumulate
 from typing import Any, BinaryIO
 
@@ -84,7 +85,7 @@ def _sample_width(fd: BinaryIO, metadata: Any, group: int, leaf: int) -> int:
     is_coded = "DELTA_BYTE_ARRAY" not in chunk.encodings
     count = SAMPLED_CODES if is_coded else SAMPLED_VALUES
     rows = max(1, count * row_group.num_rows // max(count, chunk.num_values))
-    try:
+    with suppress(ValueError, IndexError, OSError, pa.ArrowException):  # The reader reports damage.
         if is_coded and not _has_many_repeats(fd, chunk):
             return 0
         file = parquet.ParquetFile(
@@ -96,8 +97,6 @@ def _sample_width(fd: BinaryIO, metadata: Any, group: int, leaf: int) -> int:
         )
         for batch in file.reader.iter_batches(rows, [group], [leaf], use_threads=False):
             return _measure_strings(batch[0])
-    except ValueError, IndexError, OSError, pa.ArrowException:  # The reader will report damage.
-        pass
     return 0
 
 

@@ -26,10 +26,6 @@ _CHUNK_END = re.compile(rb"\r?\n")
 _TRAILERS = re.compile(rb"(?:[\w-]+:.*\n)*(?:\r?\n)*")
 _NO_CHUNKS = re.compile(rb"0+[ \t]*(?:;.*)?\r\n(?:[\w-]+:.*\r\n)*(?:\r\n)+")
 """The whole chunked encoding of an empty body."""
-_STILL_ENCODED = (
-    "a web archive has only a part of an HTTP body, and that part is too short to be decoded. "
-    "The payload of such a record is still encoded"
-)
 
 
 def decode_body(
@@ -50,7 +46,10 @@ def decode_body(
     for name in reversed([*names, "chunked"] if is_chunked else names):
         decoded = _decode(body, name, bytes_max, is_partial=is_partial) if body else body
         if decoded is None:
-            warn(_STILL_ENCODED)
+            warn(
+                "a web archive has only a part of an HTTP body, and that part is too short to be "
+                "decoded. The payload of such a record is still encoded"
+            )
             break
         body = decoded
     return body

@@ -20,6 +20,7 @@ from peerdisco.dataflow.texts import compression
 from peerdisco.dataflow.texts.decoding import origin_of
 from peerdisco.dataflow.texts.streams import READ_BYTES, join_blocks, peek
 from peerdisco.spec.running_task import RUNNING
+from peerdisco_common.grouping import group_pairs
 
 try:
     from warcio.statusandheaders import StatusAndHeadersParser
@@ -45,11 +46,6 @@ _INNER_RECORD = b"\r\n\r\nWARC/1."
 _ENDS_EARLY = "the file ends within the record, or its Content-Length is too large"
 _REPLACE = "Replace it with an intact WARC or WET file, or pass max_failed_inputs to leave it out"
 _STORE_WHOLE = "The archive was divided into chunks of lines. Store it whole with `ddfs push`"
-_ARC = "the file has the older ARC format, which is not supported. Convert it (`warcio recompress`)"
-_ZIP = (
-    "the file is a zip archive, such as a WACZ file, which is not supported. Unpack it (`unzip`), "
-    "and read the WARC files in it"
-)
 _ODD_DATE = (
     "a record of a web archive has a WARC-Date that is not a date, so its `date` is null. In a "
     'dataset, filter("date is null") finds such records'
@@ -113,7 +109,10 @@ class _Archive:
         content = self._open(file, name)
         _, line = _skip_blank_lines(content)
         if line.startswith(b"filedesc://"):
-            raise UnreadableKind(_ARC)
+            raise UnreadableKind(
+                "the file has the older ARC format, which is not supported. Convert it "
+                "(`warcio recompress`)"
+            )
         if not _VERSION.fullmatch(line):
             found = f"starts with {shown(line[:20])}" if line else "is empty"
             raise _Damage(f"the file {found}, but a web archive starts with 'WARC/'")
@@ -155,7 +154,10 @@ class _Archive:
             return compression.open_decompressed(head, file, name)
         except UnreadableKind:
             if head.startswith(b"PK"):
-                raise UnreadableKind(_ZIP) from None
+                raise UnreadableKind(
+                    "the file is a zip archive, such as a WACZ file, which is not supported. "
+                    "Unpack it (`unzip`), and read the WARC files in it"
+                ) from None
             raise
 
     def _decompress_gzip(self, file: BinaryIO) -> Iterator[bytes]:
@@ -193,10 +195,9 @@ def _read_headers(content: BinaryIO, line: bytes) -> Headers:
 
 def _parse_headers(header: bytes) -> Headers:
     """Parse the fields that follow the first line. Of a repeated field, the first value counts."""
-    values: dict[str, list[str]] = {}
     # warcio would need quadratic time to join folded lines.
-    for field, value in _PARSER.parse(io.BytesIO(_FOLD.sub(b"", header))).headers:
-        values.setdefault(field.lower(), []).append(value)
+    fields = _PARSER.parse(io.BytesIO(_FOLD.sub(b"", header))).headers
+    values = group_pairs((field.lower(), value) for field, value in fields)
     return {name: ",".join(found) if name in _LISTS else found[0] for name, found in values.items()}
 
 

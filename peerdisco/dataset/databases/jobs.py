@@ -17,7 +17,6 @@ from peerdisco.spec.job_options import BadOption, Scope, accepted_by
 from peerdisco.spec.variables import checked_secrets
 
 OPTIONS = ("name", "peer", "show", *accepted_by(Scope.DATABASE))
-DRIVER = "psycopg[binary]"
 
 
 def run_database_job(
@@ -45,7 +44,7 @@ def run_database_job(
         arguments["secrets"] = secrets | {address.variable: address.name}
     packages = arguments.get("packages")
     if isinstance(packages, list | tuple | set):
-        drivers = [DRIVER] if address else []
+        drivers = ["psycopg[binary]"] if address else []
         arguments["packages"] = [*packages, *_missing_libraries(packages), *drivers]
     retry_on = arguments.get("retry_on", ())
     retry_on = [retry_on] if isinstance(retry_on, type) else retry_on

@@ -43,8 +43,7 @@ def is_repeatable(rows: Node, target: Target) -> bool:
 
     Such a write can exclude the rows that the table already has.
     """
-    table = identify_table(target.address, target.path)
-    return is_filtered_by(rows, table)
+    return is_filtered_by(rows, identify_table(target.address, target.path))
 
 
 def _split_name(name: str) -> tuple[str, ...]:

@@ -31,7 +31,6 @@ from peerdisco_common.urls import FILE_VERSION
 NEUTRAL_OPTIONS = {"partitions": "auto", "single_task": True}
 """Any other option or value, apart from `owner`, asks for something that only a node provides."""
 _ROW_BY_ROW = (Read, Tabulate, Settle, Project, Rename, Drop, Arrange, Limit)
-_ASKING = "ask what the cluster offers to a query"
 
 
 class Room(NamedTuple):
@@ -180,7 +179,7 @@ class QueryFacts:
             return Room()
         if self.lacks_cluster:  # Asking would start the node, which may not be needed.
             return Room(slots=allowed_cores(), shares_files=True)
-        return read_recorded(_ASKING, (), self._ask_cluster)
+        return read_recorded("ask what the cluster offers to a query", (), self._ask_cluster)
 
     def _ask_cluster(self) -> Room:
         status = self.cluster.status()

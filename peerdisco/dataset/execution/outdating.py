@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from peerdisco.dataset.execution.inference import Bindings
-from peerdisco.functions.task import Task, get
+from peerdisco.functions.task import get, task_facts
 from peerdisco.spec.reports.counters import ROWS_TAKEN
 from peerdisco.spec.shuffle.contributions import INFERRED_TYPES
 from peerdisco.worker.messages import OUTDATED_STATUS
@@ -30,8 +30,7 @@ class Uses:
     @contextmanager
     def checking(self, bindings: Bindings) -> Iterator[None]:
         """Run a task that inherits the process's uses, or exit if one of them has changed."""
-        facts = Task.unasked
-        assert facts is not None
+        facts = task_facts()
         if facts.put_version != self._put_version:
             for name in self._versions.keys() - {TOO_MANY}:
                 if name.startswith(INFERRED_TYPES):

@@ -14,7 +14,7 @@ from peerdisco.dataset.execution.small_sides import is_broadcast
 from peerdisco.dataset.plan.exchanges import SmallSide
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.programs import Operator
-from peerdisco.functions.task import Task
+from peerdisco.functions.task import task_facts
 from peerdisco.spec.reports.counters import BROADCAST, ONE_TASK, ROWS, SHUFFLE, STEP
 from peerdisco.worker.inputs.entries import Entries
 
@@ -37,8 +37,7 @@ def counting_source_rows(node: Operator, entries: Entries) -> Iterator[None]:
 
 
 def _records_read(entries: Entries) -> int:
-    assert Task.unasked is not None
-    watcher = Task.unasked.watcher
+    watcher = task_facts().watcher
     return entries.records + (watcher.unread if watcher else 0)
 
 
@@ -49,8 +48,7 @@ def count_fact(node: Operator, fact: str, amount: int = 1) -> None:
 
 def add_to_counter(name: str, amount: int) -> None:
     """Add to one of the task's internal counters."""
-    assert Task.unasked is not None
-    counts = Task.unasked.counts
+    counts = task_facts().counts
     counts[name] = counts.get(name, 0) + amount
 
 

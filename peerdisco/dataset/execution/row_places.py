@@ -20,7 +20,7 @@ from peerdisco.dataset.plan.python_steps import BatchFunction, ColumnFunction, R
 from peerdisco.dataset.plan.stages.parallel import get_parallel
 from peerdisco.dataset.tables.rows import iter_rows
 from peerdisco.functions.bad_records import are_allowed
-from peerdisco.functions.task import Task
+from peerdisco.functions.task import task_facts
 from peerdisco.worker.inputs.position import Place
 from peerdisco.worker.inputs.reduce_input import ReduceInput
 
@@ -43,8 +43,7 @@ class RowPlaces:
         files: SourceFiles,
         records: ReduceInput,
     ) -> None:
-        assert Task.unasked is not None
-        inputs = Task.unasked.inputs
+        inputs = task_facts().inputs
         divided = [node.inputs[0] for node in sent if isinstance(node.step, Divide)]
         self.row = 0
         self.is_parallel = bool(divided) or any(map(get_parallel, running))

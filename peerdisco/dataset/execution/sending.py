@@ -35,7 +35,7 @@ from peerdisco.dataset.plan.programs import Program
 from peerdisco.dataset.plan.repartitioning import RoundRobin
 from peerdisco.dataset.plan.totals import Totals
 from peerdisco.dataset.tables.schemas import conformed, empty_table, unify_schemas, visible_schema
-from peerdisco.functions.task import Task
+from peerdisco.functions.task import task_facts
 from peerdisco.spec.reports.counters import DECODED_BYTES, ROWS_DIVIDED
 from peerdisco.spec.running_task import RUNNING
 from peerdisco.spec.shuffle.sides import Divisible
@@ -163,9 +163,8 @@ class Sender:
         is_partitioned |= step.keeps_order and self._program.shuffles
         if is_partitioned and (step.keys is not None or step.keeps_order):
             return None if step.keys else 0
-        assert Task.unasked is not None
         # Any task may take these rows.
-        return Task.unasked.taskid % self._interface.partitions if self._program.shuffles else 0
+        return task_facts().taskid % self._interface.partitions if self._program.shuffles else 0
 
     def _write(self, step: Exchange, label: int | None, table: pa.Table) -> None:
         if self._finish is not None:
@@ -202,8 +201,7 @@ def _deal_out(tables: Tables, count: int) -> Iterator[tuple[int, pa.Table]]:
 
     This separates neighbouring rows, which may all be slow to process.
     """
-    assert Task.unasked is not None
-    turn = Task.unasked.taskid  # Otherwise the first partition would get a row from every task.
+    turn = task_facts().taskid  # Otherwise the first partition would get a row from every task.
     for table in tables:
         if not len(table):
             yield 0, table
@@ -223,8 +221,7 @@ def as_part(table: pa.Table) -> pa.Table:
     Integer columns are always marked as nullable. Otherwise, if only some parts contained nulls,
     their schemas would differ and all parts would have to be rewritten.
     """
-    assert Task.unasked is not None
-    Task.unasked.exact_formats.add("csv")
+    task_facts().exact_formats.add("csv")
     schema = pa.schema(
         field.with_metadata({NULLABLE: b""}) if pa.types.is_integer(field.type) else field
         for field in visible_schema(table.schema)

@@ -30,7 +30,7 @@ from peerdisco.dataset.plan.python_steps import (
     complete_result,
 )
 from peerdisco.functions.bad_records import are_allowed
-from peerdisco.functions.task import Task
+from peerdisco.functions.task import task_facts
 from peerdisco.program.per_process import resolve_per_process
 from peerdisco.spec.calls.call_marks import ROW_NUMBER, TIMED_OUT, MarkedCall
 from peerdisco.spec.calls.timed_calls import name_success_counter, name_timeout_counter
@@ -69,8 +69,7 @@ def watch_functions(
 
 def _could_be_parallel(step: Function) -> bool:
     """Return True if the user has not decided about a step, and more tasks would speed it up."""
-    assert Task.unasked is not None
-    limits = Task.unasked.calls.get(getattr(step, "number", 0))
+    limits = task_facts().calls.get(getattr(step, "number", 0))
     is_bound = limits is not None and (limits.concurrency or limits.rate)
     return not (step.parallel or step.is_serial or is_bound or step.method == "map_groups")
 
@@ -91,8 +90,7 @@ class Watch:
         self._node = node
         self._places = places
         self._timeout_s = step.parallel.call_timeout_s if step.parallel else 0.0
-        assert Task.unasked is not None
-        self._identity = Task.unasked.jobname, node.number
+        self._identity = task_facts().jobname, node.number
         self._may_skip = step.parallel is not None and are_allowed()
         self._function: Callable[[Any], Any] | None = None
         self._rows = 0
@@ -112,8 +110,7 @@ class Watch:
         """Mark only the number of each row, which is cheap enough for the fastest functions."""
         source = self._places.describe_input()
         self._describe(0, 1, f"at row {ROW_NUMBER} of those that it received from {source}")
-        assert Task.unasked is not None
-        return self._marks.count(self._block, rows, is_last_try=Task.unasked.retries == 0)
+        return self._marks.count(self._block, rows, is_last_try=task_facts().retries == 0)
 
     def wait_for_calls(self, results: Iterable[Any]) -> Iterator[Any]:
         """Mark only the step while the task waits for calls that other threads make."""

@@ -16,7 +16,6 @@ type Strings = Mapping[str, bool | None]
 """For each column, True for a string, False for any other scalar, and None if it is unknown."""
 
 _STRING_TYPES = re.compile(r"VARCHAR|TEXT|STRING|CHAR|BPCHAR", re.IGNORECASE)
-_LIKE_FIRST_ARGUMENT = ("min", "max", "first", "last", "any_value", "nullif")
 
 
 def is_string_type(stored: pa.DataType) -> bool | None:
@@ -36,7 +35,7 @@ def is_string(tree: Tree, columns: Strings) -> bool | None:
         return bool(_STRING_TYPES.fullmatch(tree["type_expr"]["type_name"]))
     if tree["type"] == "OPERATOR_COALESCE":
         return is_string(tree["children"][0], columns)
-    if function in _LIKE_FIRST_ARGUMENT:
+    if function in ("min", "max", "first", "last", "any_value", "nullif"):
         return is_string(arguments_of(tree)[0], columns)
     if function == "unnest" and function_of(items := arguments_of(tree)[0]) == "list_value":
         return next((is_string(item, columns) for item in arguments_of(items)), None)

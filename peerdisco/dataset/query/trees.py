@@ -44,8 +44,7 @@ def template(text: str, *operands: Tree | str) -> Tree:
         operand = operands[int(node["identifier"]) - 1]
         return reference(operand) if isinstance(operand, str) else operand
 
-    tree: Tree = replace_nodes(_parse_template(text), fill)
-    return tree
+    return replace_nodes(_parse_template(text), fill)
 
 
 def string_constant(text: str) -> Tree:
@@ -86,8 +85,7 @@ def substitute(tree: Tree, definitions: Mapping[str, Tree]) -> Tree:
         name = column_name(node)
         return None if name is None else definitions.get(name)
 
-    result: Tree = replace_nodes(tree, look_up)
-    return result
+    return replace_nodes(tree, look_up)
 
 
 def is_same(first: Any, second: Any) -> bool:

@@ -28,6 +28,7 @@ from peerdisco.dataset.sources.excel.sheets import identify_sheet
 from peerdisco.dataset.sources.files import FILES_AT_ONCE
 from peerdisco.errors import PeerdiscoError
 from peerdisco.spec.writing.written_output import without_credentials
+from peerdisco_common.grouping import group_pairs
 from peerdisco_common.urls import has_scheme
 
 CLIENT_BYTES_MAX = 1 << 30
@@ -52,10 +53,8 @@ class Scanner:
     @classmethod
     def looking_for(cls, beginnings: Iterable[str], options: Mapping[str, Any]) -> Scanner:
         """Return a scanner that notices if a file begins with one of the given contents."""
-        sizes: dict[str, list[int]] = {}
-        for size, head, _ in (contents.split("-") for contents in beginnings):
-            sizes.setdefault(head, []).append(int(size))
-        return cls(options, sizes)
+        parts = (contents.split("-") for contents in beginnings)
+        return cls(options, group_pairs((head, int(size)) for size, head, _ in parts))
 
     def scan_all(self, files: Sequence[Delivery], peer: Peer) -> list[Delivery]:
         """Return the files, each with either its contents or the error that it has caused."""

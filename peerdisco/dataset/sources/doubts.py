@@ -5,6 +5,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 from peerdisco.dataset.tables.schemas import lowercase_names
+from peerdisco_common.grouping import group_pairs
 
 AS_TEXT = "varchar"
 """The name of the string type that both `read` and SQL accept."""
@@ -75,9 +76,10 @@ def doubt_renamed_columns(
     for names, file in layouts.items() if len(layouts) > 1 else ():
         for name in names:
             files_of[spellings.setdefault(name.lower(), name)].add(file)
-    groups: dict[tuple[frozenset[str], str], list[str]] = defaultdict(list)
-    for name, present in files_of.items():
-        groups[frozenset(present), kinds[name.lower()][0] if kinds else ""].append(name)
+    groups = group_pairs(
+        ((frozenset(present), kinds[name.lower()][0] if kinds else ""), name)
+        for name, present in files_of.items()
+    )
     settled = lowercase_names(declared)
     doubts = {}
     for (ours, kind), names in groups.items():

@@ -19,7 +19,7 @@ from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.tables.rows import Chunk
 from peerdisco.dataset.tables.schemas import VALUE
 from peerdisco.errors import BadQuery
-from peerdisco.functions.task import Task
+from peerdisco.functions.task import task_facts
 from peerdisco.spec.writing.written_output import shown
 from peerdisco_common.rest.file_names import printable_name
 from peerdisco_common.urls import has_scheme
@@ -99,9 +99,8 @@ def _decode(
 
 def _current_file() -> str:
     """Return the name of the file being read, without credentials or `/./` markers."""
-    assert Task.unasked is not None
-    Task.unasked.asked_now.add("inputs")  # The cache must know that the rows depend on the name.
-    return _without_marks(Task.unasked.file_name())
+    task_facts().asked_now.add("inputs")  # The cache must know that the rows depend on the name.
+    return _without_marks(task_facts().file_name())
 
 
 def name_in_rows(input_name: str) -> str:

@@ -30,6 +30,7 @@ from peerdisco.dataset.sources.files import FILES_AT_ONCE, File, inspect_files, 
 from peerdisco.dataset.sources.frequent_values import FrequentValues
 from peerdisco.dataset.sources.versions import find_version
 from peerdisco.dataset.tables.schemas import RequiredColumns
+from peerdisco_common.grouping import group_pairs
 from peerdisco_common.urls import is_foreign
 
 FILES_MAX = 16
@@ -163,8 +164,7 @@ def estimate_lines(cluster: Cluster, files: Sequence[File]) -> float:
         size = content.seek(0, io.SEEK_END)
         content.seek(0)
         try:
-            text = text_of(content, file.name)
-            head = text.read(HEAD_BYTES)
+            head = text_of(content, file.name).read(HEAD_BYTES)
         except ValueError:  # the job will say what is wrong
             return math.nan
         is_whole = len(head) < HEAD_BYTES
@@ -261,10 +261,11 @@ def _read_footers(cluster: Cluster, files: Sequence[File]) -> list[Any] | Except
 def _measure_decoded(content: Any, metadata: Any) -> dict[str, int]:
     """Estimate the decoded size of each column of a file whose values vary in size."""
     limit_read_ahead(content)
-    leaves: dict[str, list[int]] = {}
-    for index, column in enumerate(metadata.schema):
-        if column.physical_type.endswith("BYTE_ARRAY") or column.max_repetition_level:
-            leaves.setdefault(column.path.lower().partition(".")[0], []).append(index)
+    leaves = group_pairs(
+        (column.path.lower().partition(".")[0], index)
+        for index, column in enumerate(metadata.schema)
+        if column.physical_type.endswith("BYTE_ARRAY") or column.max_repetition_level
+    )
     groups = _sample_evenly(range(metadata.num_row_groups), ROW_GROUPS_MAX)
     rows = {group: metadata.row_group(group).num_rows for group in groups}
     scale = metadata.num_rows / max(1, sum(rows.values()))

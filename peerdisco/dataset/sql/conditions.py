@@ -94,10 +94,9 @@ def rename_column(condition: Expression, name: str) -> Expression:
     column = parse_tree(quoted(name))
 
     def rename(text: str) -> Tree:
-        tree: Tree = replace_nodes(
+        return replace_nodes(
             parse_tree(text), lambda node: column if names_a_column(node) else None
         )
-        return tree
 
     shown = condition.shown
     with suppress(BadQuery):

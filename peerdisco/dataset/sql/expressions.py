@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from functools import cache, lru_cache, partial
 from string.templatelib import Template
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import duckdb
 
@@ -234,8 +234,7 @@ def check_expression(
     is_random = is_random_tree(tree)
     for node in walk_tree(tree):
         function = node.get("function_name", "").lower()
-        path = _column_path(node)
-        columns |= dict.fromkeys(path[:1])
+        columns |= dict.fromkeys(_column_path(node)[:1])
         unnests |= function in function_names("unnest")
         is_own_window = is_window and node is tree
         problem = None if is_own_window else _REFUSED.get(node["class"])
@@ -541,15 +540,15 @@ def walk_tree(part: Any) -> Iterator[Tree]:
             pending += reversed(part)
 
 
-def replace_nodes(part: Any, replacement: Callable[[Tree], Tree | None]) -> Any:
+def replace_nodes[T](part: T, replacement: Callable[[Tree], Tree | None]) -> T:
     """Copy a syntax tree, substituting each node for which `replacement` returns a new node."""
     if isinstance(part, list):
-        return [replace_nodes(child, replacement) for child in part]
+        return cast("T", [replace_nodes(child, replacement) for child in part])
     if not isinstance(part, dict):
         return part
     if "class" in part and (other := replacement(part)) is not None:
-        return other | {"alias": part["alias"]}
-    return {key: replace_nodes(child, replacement) for key, child in part.items()}
+        return cast("T", other | {"alias": part["alias"]})
+    return cast("T", {key: replace_nodes(child, replacement) for key, child in part.items()})
 
 
 @cache

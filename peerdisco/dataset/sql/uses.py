@@ -33,7 +33,6 @@ ORDERING = frozenset(
     | {"compare_greaterthan", "compare_greaterthanorequalto"}
 )
 """SQL operations whose result depends on the order of values."""
-_LENGTHS = ("len", "length", "array_length")
 
 
 def computable_schema(schema: pa.Schema, uses: Iterable[Use]) -> pa.Schema:
@@ -86,7 +85,7 @@ def _problems(use: Use, field: pa.Field) -> Iterator[str]:
     if (
         not words
         or words[0] in _COUNTING
-        or (words[0] in _LENGTHS and pa.types.is_nested(data_type))
+        or (words[0] in ("len", "length", "array_length") and pa.types.is_nested(data_type))
     ):
         return
     if WAS_ENUM in (field.metadata or {}) and words[0] in ORDERING:

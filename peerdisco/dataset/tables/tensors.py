@@ -4,7 +4,6 @@ The type is that of a stack of these arrays in `map_batches`. If shapes differ, 
 by the rule that also merges the types of different tasks, so the division into tasks has no effect.
 """
 
-from collections import defaultdict
 from collections.abc import Callable, Sequence
 from itertools import chain
 from typing import Any
@@ -14,6 +13,7 @@ import pyarrow as pa
 
 from peerdisco.dataflow.columns.conversion import converted
 from peerdisco.dataset.tables.schemas import common_column_type
+from peerdisco_common.grouping import group_pairs
 
 
 def has_tensors(values: Sequence[Any]) -> bool:
@@ -32,10 +32,10 @@ def convert_tensors(name: str, values: Sequence[Any], convert: Callable[[Any], A
     `convert` is called with each stack of arrays that have the same shape and dtype, and with a
     list of any other values.
     """
-    positions: dict[object, list[int]] = defaultdict(list)
-    for position, value in enumerate(values):
-        is_array = type(value) is np.ndarray
-        positions[(value.shape, value.dtype) if is_array else None].append(position)
+    positions = group_pairs(
+        ((value.shape, value.dtype) if type(value) is np.ndarray else None, position)
+        for position, value in enumerate(values)
+    )
     stacks = []
     for kind, group in positions.items():
         similar = [values[position] for position in group]

@@ -1,12 +1,12 @@
 """Merging of the schemas of several Parquet files, for reading a table or appending to it."""
 
-from collections import defaultdict
 from collections.abc import Callable, Collection, Sequence
 
 import pyarrow as pa
 
 from peerdisco.dataset.tables.schemas import common_column_type, unify_schemas
 from peerdisco.errors import BadQuery
+from peerdisco_common.grouping import group_pairs
 
 
 def unite_files(
@@ -31,10 +31,9 @@ def unite_files(
 
 
 def _disputed_columns(schemas: Sequence[pa.Schema]) -> set[str]:
-    types_by_column = defaultdict(list)
-    for schema in schemas:
-        for field in schema:
-            types_by_column[field.name.lower()].append(field.type)
+    types_by_column = group_pairs(
+        (field.name.lower(), field.type) for schema in schemas for field in schema
+    )
     disputed = set()
     for name, types in types_by_column.items():
         try:

@@ -76,11 +76,11 @@ class Match:
         stored = [limit for limit in limits if limit[0] not in table.partition_by]
         if not stored:
             return paths
-        candidates = []
-        for path, footer in zip(paths, table.footers(paths), strict=True):
-            if any(may_hold(stored, {}, footer, group) for group in range(footer.num_row_groups)):
-                candidates.append(path)
-        return candidates
+        return [
+            path
+            for path, footer in zip(paths, table.footers(paths), strict=True)
+            if any(may_hold(stored, {}, footer, group) for group in range(footer.num_row_groups))
+        ]
 
     def _prune_by_folders(self, table: Table, paths: Sequence[str]) -> list[str]:
         conditions = [term for term in conjuncts(self.condition) if _is_on_folders(term, table)]

@@ -43,7 +43,7 @@ from peerdisco.worker.foreign.input_server import InputServer, file_url, serving
 from peerdisco.worker.foreign.outputs import OutputLocations
 from peerdisco.worker.foreign.program import ForeignWorker
 from peerdisco.worker.foreign.user import chosen_user
-from peerdisco.worker.inputs.entries import open_input
+from peerdisco.worker.inputs.opening import open_input
 from peerdisco.worker.job_files import creating
 from peerdisco.worker.loading import BadFunctions, Functions, WorkerFailed
 from peerdisco.worker.messages import InputKind, LocalInput, RunTask

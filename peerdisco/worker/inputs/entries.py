@@ -24,7 +24,7 @@ import io
 import os
 import sys
 from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, nullcontext
+from contextlib import ExitStack
 from functools import partial
 from itertools import chain, compress, islice, repeat, takewhile
 from operator import length_hint
@@ -64,20 +64,9 @@ from peerdisco.dataflow.record_stream import (
 )
 from peerdisco.dataflow.snapshot_records import take_chunk
 from peerdisco.dataflow.texts.byte_ranges import open_range, without_range
-from peerdisco.dataflow.texts.compression import is_damage, wants_compressed
 from peerdisco.dataflow.texts.decoding import origin_of, utf8
-from peerdisco.dataflow.texts.streams import READ_BYTES, measure_size
 from peerdisco.functions.first_lines import drops_first_line
-from peerdisco.messages import Slice
 from peerdisco.program.per_process import resolve_per_process
-from peerdisco.spec.input_versions import (
-    CHANGED,
-    FileChanged,
-    InputVersions,
-    checksum,
-    unchanged,
-    version_of_text,
-)
 from peerdisco.spec.inputs.splits import is_text_range
 from peerdisco.spec.job_options import BYTES
 from peerdisco.util import optional_params
@@ -85,25 +74,26 @@ from peerdisco.worker.inputs.early_ends import watch_early_end
 from peerdisco.worker.inputs.gauge import Gauge
 from peerdisco.worker.inputs.key_kinds import KeyKinds
 from peerdisco.worker.inputs.named_inputs import NamedInputs
+from peerdisco.worker.inputs.opening import (
+    file_size,
+    input_name,
+    input_size,
+    measure_text,
+    one_version,
+    open_input,
+    read_decompressed,
+)
 from peerdisco.worker.inputs.part_headers import choose_header, refuse_dropped_line
 from peerdisco.worker.inputs.position import Place, Position
 from peerdisco.worker.inputs.ranged_file import (
-    InputError,
-    check_whole,
-    failures_naming,
     without_read_ahead,
 )
 from peerdisco.worker.inputs.remote_inputs import RemoteInputs
 from peerdisco.worker.inputs.value_columns import ValueColumns
-from peerdisco.worker.inputs.versioned_file import reading_named_version
 from peerdisco.worker.messages import InputKind, LocalInput
 from peerdisco_common.range_file import reading_at
-from peerdisco_common.urls import FILE, FILE_VERSION
 
 COUNT_MAX = (1 << 63) - 1
-
-DAMAGE_BYTES = 4 * READ_BYTES
-"""Added to the reported size of a damaged text, so that its reader reaches the damage."""
 
 TINY_BYTES = 16 << 10
 """A bundled stage's outputs below this average size are read as one; errors do not name them."""
@@ -342,7 +332,7 @@ class Entries:
             raw = ending.enter_context(open_input(self._files, local))
             self._open_files.append(raw)
             ending.callback(self._open_files.remove, raw)
-            watching = _one_version(local, raw, self._remote.versions, may_grow=False)
+            watching = one_version(local, raw, self._remote.versions, may_grow=False)
             opened.append((local, ending.enter_context(watching)))
         return opened
 
@@ -411,7 +401,7 @@ class Entries:
         for local in self._inputs:
             self.url = local.url
             with open_input(self._files, local) as file:
-                self.bytes_in += _size(local, file)
+                self.bytes_in += input_size(local, file)
                 yield from read_frames(file)
         self.url = ""
 
@@ -464,7 +454,7 @@ class Entries:
         """
         for local in inputs or self._inputs:
             self._input_began = self.count
-            self.url, self._position = local.url, Position(_name(local))
+            self.url, self._position = local.url, Position(input_name(local))
             self.origin = "" if local.split else local.origin
             self._reader = self._named.readers.get(local.name, self._reader)
             if local.name in self._named.encodings:
@@ -476,15 +466,17 @@ class Entries:
                 continue  # a reader that cannot split reads the whole file in split 0
             with (
                 open_input(self._files, local, self._remote) as raw,
-                _one_version(local, raw, self._remote.versions, not reads_part) as file,
+                one_version(local, raw, self._remote.versions, not reads_part) as file,
             ):
                 if is_range:
                     yield self._read_range(read, local, file)
                     continue
-                self.bytes_in += _size(local, file) // (local.split.count if local.split else 1)
+                self.bytes_in += input_size(local, file) // (
+                    local.split.count if local.split else 1
+                )
                 if self.gauge is not None:
-                    self.gauge.follow_file(raw, _size(local, file))
-                yield read(local, *identify(file, _name(local)))
+                    self.gauge.follow_file(raw, input_size(local, file))
+                yield read(local, *identify(file, input_name(local)))
         self.url = self.origin = ""
         self._named.enter(inputs or self._inputs)
 
@@ -492,13 +484,13 @@ class Entries:
         assert local.split is not None
         text, name = open_range(
             reading_at(without_read_ahead(file)),
-            _length(file),
-            _name(local),
+            file_size(file),
+            input_name(local),
             (local.split.number, local.split.count),
             splits_of(self._reader)[1],
         )
         self._position = Position(name)
-        size = _length(text)
+        size = file_size(text)
         self.bytes_in += size
         if self.gauge is not None:
             self.gauge.follow_file(text, size)
@@ -549,7 +541,7 @@ class Entries:
         if local.kind is InputKind.TEXT:
             return iter((local.text,))
         options = ReadOptions(
-            name=_name(local),
+            name=input_name(local),
             trusted=True,
             raw=self._is_raw,
             terminated=True,
@@ -566,7 +558,7 @@ class Entries:
     def _read_by_user(
         self, reader: Reader, local: LocalInput, form: FileFormat, file: BinaryIO
     ) -> Iterator[Any]:
-        name = _name(local)
+        name = input_name(local)
         kind = kind_of(reader)
         if local.split and kind is ReaderKind.ROW_GROUPS:
             reader = partial(reader, split=(local.split.number, local.split.count))
@@ -586,7 +578,7 @@ class Entries:
             return read(io.StringIO(local.text), len(local.text))
         if kind is ReaderKind.STORED:
             return read(file, local.size)
-        stored_size = _length(file)
+        stored_size = file_size(file)
         content = file
         repeated = b""
 
@@ -604,7 +596,7 @@ class Entries:
         is_chunk = form is TEXT_CHUNK
         converts = self._encoding is not None and (is_chunk or identify(content, name)[0] is PLAIN)
         if not converts and (is_chunk or content is file):
-            return read(content, _length(content))
+            return read(content, file_size(content))
 
         def text() -> BinaryIO:
             content.seek(0)
@@ -612,140 +604,13 @@ class Entries:
                 return content
             return utf8(content, self._encoding, name=name, warn=self.warn, stored=is_chunk)
 
-        size = _measure_text(text()) if needs_size(reader) else 0
+        size = measure_text(text()) if needs_size(reader) else 0
         if is_chunk or content is file:
             return read(text(), size)
         read_file = partial(read, file, stored_size)
-        return _read_decompressed(partial(read, text(), size), read_file, file)
+        return read_decompressed(partial(read, text(), size), read_file, file)
 
     def warn(self, message: str) -> None:
         """Record a warning for the task, unless it already has too many."""
         if len(self.warnings) < WARNINGS_MAX:
             self.warnings[message] = None
-
-
-def open_input(files: Files, local: LocalInput, remote: RemoteInputs | None = None) -> BinaryIO:
-    """Open an input as a binary file, using `remote` for URLs. Raises InputError."""
-    if local.kind is InputKind.TEXT:
-        return io.BytesIO(local.text.encode())
-    if local.data:
-        return io.BytesIO(local.data)
-    if not local.path:
-        if remote is None:
-            raise InputError(f"cannot read {local.url}: unsupported URL scheme for an input")
-        with failures_naming(local.url):
-            return remote.open(local.url, local.split.validator if local.split else "")
-    failures: list[OSError] = []
-    for path in (local.path, *local.replicas):
-        try:
-            file = files.open_read(path)
-            return _read_slice(file, local.slice) if local.slice else file
-        except OSError as error:
-            failures.append(error)
-    first = failures[0]
-    raise InputError(f"cannot open {_name(local)}: {first.strerror or first}") from first
-
-
-def _read_slice(blob: BinaryIO, place: Slice) -> BinaryIO:
-    """Return one small file of a combined blob, and close the blob. Raises OSError."""
-    with blob:
-        blob.seek(place.offset)
-        contents = blob.read(place.size)
-    if len(contents) < place.size:
-        raise OSError(f"this node's copy of {place.url} is truncated")
-    return io.BytesIO(contents)
-
-
-@contextmanager
-def _one_version(
-    local: LocalInput, file: BinaryIO, versions: InputVersions, may_grow: bool
-) -> Iterator[BinaryIO]:
-    """Yield the file to read, and raise InputError if it changes before or during the block."""
-    try:
-        if is_local := local.url.startswith(FILE):
-            versions.note_file(local.url, file)
-        watched_file = (
-            reading_named_version(local.url, file, _name(local), versions.bypassed.add)
-            if FILE_VERSION in local.url
-            else unchanged(file, _name(local), may_grow=may_grow)
-        )
-        with watched_file if is_local else nullcontext(file) as checked:
-            if local.split and is_text_range(local.split):
-                # `RemoteInputs` checks the validator of any other file.
-                if is_local and version_of_text(file.fileno()) != local.split.validator:
-                    raise InputError(f"cannot read {_name(local)}: {CHANGED}")
-            elif local.split and local.split.checksum:
-                actual = checksum(reading_at(checked), _length(checked), local.split.validator)
-                if actual != local.split.checksum:
-                    raise InputError(f"cannot read {_name(local)}: {CHANGED}")
-                checked.seek(0)
-            yield checked
-        check_whole(file)
-        if is_local:
-            versions.note_file(local.url, file)
-    except FileChanged as error:
-        raise InputError(str(error)) from None
-
-
-def _size(local: LocalInput, file: BinaryIO) -> int:
-    """Return the stored size of an input in bytes, or 0 if it is unknown."""
-    if local.size or not (local.path or local.text or local.data):
-        return local.size
-    try:
-        return _length(file)
-    except OSError:
-        return 0
-
-
-def _length(file: BinaryIO) -> int:
-    """Return the size of a seekable file, and rewind it to its start."""
-    size = file.seek(0, io.SEEK_END)
-    file.seek(0)
-    return size
-
-
-def _name(local: LocalInput) -> str:
-    return local.origin or local.url
-
-
-def _measure_text(text: BinaryIO) -> int:
-    """Return the size of a text stream.
-
-    For corrupt data, return a size that includes the damage.
-    """
-    try:
-        return measure_size(text)
-    except Exception as error:
-        if not is_damage(error):
-            raise
-        return text.tell() + DAMAGE_BYTES
-
-
-def _read_decompressed(
-    read_text: Callable[[], Iterator[Any]], read_file: Callable[[], Iterator[Any]], file: BinaryIO
-) -> Iterator[Any]:
-    """Run a reader on the decompressed content of a file, and return its entries.
-
-    The first release passed the file unchanged. A reader that fails because it decompresses by
-    itself is therefore retried with the original file.
-    """
-    try:
-        entries = read_text()
-        first = next(entries)
-    except StopIteration as end:
-        return _returning(end.value)
-    except Exception as error:
-        if not wants_compressed(error):
-            raise
-        file.seek(0)
-        return read_file()
-    return chain([first], entries)
-
-
-def _returning(value: Any) -> Generator[Any, None, Any]:
-    """Create an empty generator whose return value is `value`.
-
-    `tables_of` may need a reader's return value.
-    """
-    yield from ()
-    return value

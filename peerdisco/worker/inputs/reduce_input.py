@@ -24,6 +24,7 @@ from peerdisco.worker.inputs.entries import Entries
 from peerdisco.worker.inputs.key_kinds import KeyKinds
 from peerdisco.worker.inputs.position import Place
 from peerdisco.worker.messages import InputKind, LocalInput
+from peerdisco_common.grouping import group_by
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -242,9 +243,7 @@ class ReduceInput:
 
     @cached_property
     def _tables(self) -> dict[str, pa.Table]:
-        named: dict[str, list[Columns]] = {}
-        for table in self._entries.tables():
-            named.setdefault(table.name, []).append(table)
+        named = group_by(self._entries.tables(), lambda table: table.name)
         self._keys = {name: tables[0].keys for name, tables in named.items()}
         return {name: self._concatenate(tables) for name, tables in named.items()}
 

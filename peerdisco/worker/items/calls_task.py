@@ -22,11 +22,6 @@ from peerdisco.worker.items.taking import KeptResult
 from peerdisco.worker.items.task import RESULTS_BYTES_MAX, ItemsTask, Raised
 from peerdisco.worker.loading import BadFunctions
 
-SHARED_VARIABLES = (
-    "the items hold functions or classes that need different values of one global, but calls with "
-    "limits share their process at the same time: pass these values as arguments"
-)
-
 _loading = _thread.allocate_lock()
 """The event loop loads an item again for a retry, while the task's thread loads the next ones."""
 
@@ -101,7 +96,11 @@ class CallsTask(ItemsTask):
                 self._loader.restore()
                 self._loader.saved.clear()  # calls are under way, so nothing can be undone
             if objects.changes != changes:
-                raise BadFunctions(SHARED_VARIABLES)
+                raise BadFunctions(
+                    "the items hold functions or classes that need different values of one global, "
+                    "but calls with limits share their process at the same time: pass these values "
+                    "as arguments"
+                )
         return function, arguments
 
     def _add_call(self, call: Call, results: ResultWriter) -> bool:

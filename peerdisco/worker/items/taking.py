@@ -83,9 +83,7 @@ class OldResults:
                 self._bytes -= self._frames.popitem(last=False)[1][0]
             data = self._read(blob, lambda file: frame_at(file, offsets[number]))
             results = pickle.load(file := io.BytesIO(data))  # noqa: S301 - a worker wrote it
-            counts: FrameCounts = ([], [])
-            if file.tell() < len(data):
-                counts = pickle.load(file)  # noqa: S301
+            counts: FrameCounts = pickle.load(file) if file.tell() < len(data) else ([], [])  # noqa: S301
             self._frames[key] = len(data), results, counts
             self._bytes += len(data)
         self._frames.move_to_end(key)

@@ -20,11 +20,6 @@ from peerdisco.worker.output.parts import Parts, PartsManifest, check_same_colum
 from peerdisco.worker.tasks import Task
 from peerdisco_common.codec import decode, encode
 
-REWRITTEN = (
-    "tasks have written columns of different types, such as integers and floats or nothing but "
-    "nulls, so one task has rewritten their parts: yield Columns with the same types to avoid "
-    "this work"
-)
 _NOTHING = PartsManifest((), ())
 
 
@@ -105,7 +100,11 @@ class CommitTask(Task):
                     f"{earliest} on: {error}. Convert the values to one type before you yield them"
                 ) from error
         data = encode_shape(shape)
-        self._warn(REWRITTEN)
+        self._warn(
+            "tasks have written columns of different types, such as integers and floats or nothing "
+            "but nulls, so one task has rewritten their parts: yield Columns with the same types "
+            "to avoid this work"
+        )
         return shape, {
             path for manifest in manifests if manifest.shape != data for path, _ in manifest.parts
         }

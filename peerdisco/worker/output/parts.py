@@ -45,10 +45,6 @@ PART_BYTES = 128 << 20
 """A task begins another part at this size, since each part becomes one task of a later job."""
 FULL_STORE = re.compile(r"quota ?exceeded|StorageFull|minimum free drive", re.IGNORECASE)
 """How object stores say that they have no space."""
-FORMULAS = (
-    "a spreadsheet would run some cells of the output as formulas; if the output is meant for a "
-    "spreadsheet, save the results with spreadsheet=True instead"
-)
 
 
 class PartsManifest(Message, frozen=True, array_like=True):
@@ -205,7 +201,10 @@ class Parts:
         with Phase.STORING:
             manifest = self._manifest() if self._yielded else self._empty_manifest()
         if self._formulas.warning():
-            self._warn(FORMULAS)
+            self._warn(
+                "a spreadsheet would run some cells of the output as formulas; if the output is "
+                "meant for a spreadsheet, save the results with spreadsheet=True instead"
+            )
         if self.write is not None:
             places = tuple(self._places[name] for name, _ in manifest.parts) or (self._place,)
             manifest = replace(manifest, folders=places, note=self._note)

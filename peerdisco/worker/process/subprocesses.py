@@ -20,7 +20,7 @@ from pathlib import Path
 
 from peerdisco.dataflow.texts.decoding import origin_of
 from peerdisco.functions.commands import INPUT_VARIABLE
-from peerdisco.functions.task import Task
+from peerdisco.functions.task import task_facts
 from peerdisco.worker.foreign.user import WorkerUser
 from peerdisco.worker.loading import BadFunctions
 from peerdisco.worker.process.command_checks import CommandChecks
@@ -63,8 +63,7 @@ def environment(line: str, extra: Mapping[str, str] | None = None) -> dict[str, 
 
     This also records that the task has run the command line.
     """
-    task = Task.unasked
-    assert task is not None
+    task = task_facts()
     task.programs[line] = None
     first = origin_of(task.inputs[0])[0] if task.inputs else ""
     name = (extra or {}).get(INPUT_VARIABLE, first)
@@ -119,8 +118,7 @@ def pipe(
 
     Raises ProgramFailed or BadRecord.
     """
-    assert Task.unasked is not None
-    if INPUT_VARIABLE not in variables or len(Task.unasked.inputs) == 1:
+    if INPUT_VARIABLE not in variables or len(task_facts().inputs) == 1:
         yield from _run_piped(line, source, ok_exit, variables, None)
         return
     make_runnable(line)  # The copies inherit the modes.

@@ -35,7 +35,6 @@ HARMLESS_THREADS = frozenset({"jemalloc_bg_thd", "polars-ooc-clea"})
 
 jemalloc starts its own again, and that of polars removes files of processes that are gone."""
 
-ACCELERATORS = ("/dev/nvidia", "/dev/kfd", "/dev/dri/")
 
 ENVIRONMENT_NAMES = frozenset({"environ", "environb", "putenv", "unsetenv"})
 
@@ -117,7 +116,7 @@ def reason_not_to_fork() -> str:
             target = os.readlink(f"/proc/self/fd/{descriptor}")
         except OSError:
             continue  # it was the descriptor of the listing itself
-        if target.startswith(ACCELERATORS):
+        if target.startswith(("/dev/nvidia", "/dev/kfd", "/dev/dri/")):
             return "a module that the job imports uses a GPU"
     return ""
 

@@ -21,7 +21,7 @@ from peerdisco.foreign.protocol import (
     WorkerInputs,
 )
 from peerdisco.spec.messages.stage_messages import Grouping, StageSpec
-from peerdisco.worker.inputs.entries import open_input
+from peerdisco.worker.inputs.opening import open_input
 from peerdisco.worker.loading import Functions
 from peerdisco.worker.messages import LocalInput, RunTask
 from peerdisco.worker.tasks import Task

@@ -16,7 +16,6 @@ from peerdisco.dataset.databases.postgres.connecting import Connection
 from peerdisco.dataset.sql.engine import quoted
 from peerdisco.errors import BadQuery
 
-LEDGER = "peerdisco_writes"
 LEDGER_COLUMNS = """
     write_id text, table_name text, written_at timestamptz NOT NULL DEFAULT now(),
     PRIMARY KEY (write_id, table_name)
@@ -31,7 +30,7 @@ _END_OTHER_ATTEMPTS = """
 
 def check_ledger(connection: Connection, table: DatabaseTable) -> DatabaseTable:
     """Return the ledger for a table. Raises BadQuery if the user cannot write or create it."""
-    ledger = DatabaseTable(connection, (table.schema, LEDGER))
+    ledger = DatabaseTable(connection, (table.schema, "peerdisco_writes"))
     if ledger.exists():
         is_allowed = privileges.may_insert(connection, ledger, ("write_id", "table_name"))
     else:

@@ -24,7 +24,6 @@ _QUOTED_OR_COMMENT = (
 _COMMENT_DELIMITER = re.compile(r"/\*|\*/")
 _PLACEHOLDER = re.compile(r"%(?:\(([^)]*)\))?[sbt]")
 _PERCENT_OR_PLACEHOLDER = re.compile(f"%%|{_PLACEHOLDER.pattern}")
-_NAME_TYPES = "SELECT format_type(unnest(%s::oid[]), -1)"
 
 
 class _HexDumper(Dumper):  # type: ignore[misc, unused-ignore]  # psycopg may not be installed
@@ -57,7 +56,7 @@ def bind_parameters(connection: Connection, statement: Statement) -> str:
     numbered = join({key: f"${number}" for number, key in enumerate(values, 1)})
     result = describe_statement(connection, numbered.encode(), oids)
     chosen = [result.param_type(index) for index in range(len(values))]
-    types = connection.execute(_NAME_TYPES, [chosen])
+    types = connection.execute("SELECT format_type(unnest(%s::oid[]), -1)", [chosen])
     typed = zip(values, literals, types, strict=True)
     return join({key: f"({literal}::{name})" for key, literal, (name,) in typed})
 

@@ -135,8 +135,7 @@ def lower(
     is_cast_later = may_cast_in_client and has_tables and not any(map(get_parallel, walk(root)))
     if root.is_inferring and not is_cast_later:
         root = Node(Settle(), (root,))  # This stage casts the rows of all tasks to one schema.
-    fragments = Fragments(root, allows_runtime_filters=allows_runtime_filters)
-    return _Lowering(fragments).plan()
+    return _Lowering(Fragments(root, allows_runtime_filters=allows_runtime_filters)).plan()
 
 
 class _Lowering:

@@ -34,7 +34,7 @@ def get_parallel(node: Node) -> Parallel | None:
 def plan_divisions(root: Node) -> dict[Node, Divide]:
     """Return a still unnamed exchange for each parallel step that should run in small tasks."""
     consumers = find_consumers(root)
-    limits = (node for node in consumers if _is_task_limit(node))
+    limits = (node for node in consumers if isinstance(node.step, Limit) and not node.step.is_final)
     stopped = {node for limit in limits for node in _list_stopped_steps(limit, consumers)}
     divisions = {}
     for node in consumers:
@@ -70,10 +70,6 @@ def choose_group_length(read: Node, consumers: Consumers, *, has_row_per_file: b
         if isinstance(step, Limit) or (isinstance(step, Exchange) and step.keys is not None):
             break
     return 0
-
-
-def _is_task_limit(node: Node) -> bool:
-    return isinstance(node.step, Limit) and not node.step.is_final
 
 
 def _list_stopped_steps(limit: Node, consumers: Consumers) -> list[Node]:

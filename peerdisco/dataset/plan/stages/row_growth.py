@@ -36,7 +36,6 @@ JOIN_GROWTH_MAX = 2
 """A join multiplies its rows if its estimate exceeds this multiple of its larger input."""
 _GENERATOR = re.compile(r'\b(range|generate_series|repeat|(list|array)_resize)"?\(', re.IGNORECASE)
 """The functions whose results can be far larger than their arguments."""
-_PASSING = (Read, Exchange, Repartition, Union, Tabulate, Settle, Limit)
 _SQL = (
     *(Filter, Project, Arrange, Rename, Drop, Fingerprint, DrawByColumns, Window),
     *(Sort, SortByColumns, Group, Partition, Distinct, Aggregate, PartialAggregate),
@@ -54,7 +53,7 @@ def never_adds_rows(step: Step) -> bool:
         return isinstance(step, _SQL) and not any(term.unnests for term in step.expressions)
     if isinstance(step, Function):
         return step.method in ("map", "filter", "with_columns")
-    return isinstance(step, _PASSING)
+    return isinstance(step, (Read, Exchange, Repartition, Union, Tabulate, Settle, Limit))
 
 
 def find_multiplying_step(query: Node, joined_rows_max: int) -> Step | None:

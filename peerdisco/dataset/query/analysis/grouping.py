@@ -63,8 +63,7 @@ class Aggregation:
                 return reference(self._add_call(node, alias if node is tree else ""))
             return None
 
-        extracted: Tree = replace_nodes(tree, extract_node)
-        return extracted
+        return replace_nodes(tree, extract_node)
 
     def relation(self) -> Relation:
         """Return the groups, or the input rows if the SELECT does not aggregate."""
@@ -73,8 +72,7 @@ class Aggregation:
             return self._rows
         rows = extend(self._rows, self._computed_keys.definitions)
         keys = list(dict.fromkeys(self.keys))
-        common_keys = Columns(keys).intersection(*self._sets)
-        calls = order_calls(calls, rows, common_keys)
+        calls = order_calls(calls, rows, Columns(keys).intersection(*self._sets))
         if len(self._sets) > 1:
             return GroupingSets([rows], keys, calls, self._sets, self._set_column)
         return Grouping([rows], keys, calls)

@@ -31,7 +31,6 @@ from peerdisco.dataset.sql.expressions import (
 RESOLVED = "RESOLVED"
 """The class of a node that stands for a column which is already resolved, such as one from `*`."""
 
-_SCHEMAS = ("main", "system", "pg_catalog")
 _NAMING_FUNCTIONS = ("struct_pack", "struct_insert", "struct_update", "union_value")
 """Functions that name the fields of their result after their arguments."""
 _SESSION_FUNCTIONS = frozenset(
@@ -64,8 +63,7 @@ class Resolver:
 
     def resolve(self, tree: Tree) -> Tree:
         """Resolve the names and analyze the subqueries of an expression."""
-        resolved: Tree = replace_nodes(tree | {"alias": ""}, self._resolve_node)
-        return resolved
+        return replace_nodes(tree | {"alias": ""}, self._resolve_node)
 
     def _resolve_node(self, node: Tree) -> Tree | None:
         kind = node["class"]
@@ -203,7 +201,7 @@ def _as_plain_call(node: Tree) -> Tree:
     """Rewrite `x.f(y)` as `f(x, y)`, and `main.f(x)` as `f(x)`."""
     *prefix, function = node["qualified_name"]["path"]
     arguments = node["arguments"]
-    if not all(part.lower() in _SCHEMAS for part in prefix):
+    if not all(part.lower() in ("main", "system", "pg_catalog") for part in prefix):
         receiver = reference("") | {"column_names": prefix}
         arguments = [{"name": "", "expression": receiver}, *arguments]
     return node | {

@@ -33,8 +33,7 @@ class WindowCalls:
             add = self._calls.add if is_random_tree(node) else self._calls.find_or_add
             return reference(add(node, alias if node is tree else ""))
 
-        extracted: Tree = replace_nodes(tree, extract_node)
-        return extracted
+        return replace_nodes(tree, extract_node)
 
     def add_to(self, rows: Relation) -> Relation:
         """Return `rows` with the columns of the extracted functions.

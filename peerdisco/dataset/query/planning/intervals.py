@@ -65,8 +65,7 @@ def restore_hours(tree: Tree, durations: set[str]) -> Tree:
             node, {name: template("to_microseconds(epoch_us($1))", name) for name in names}
         )
 
-    restored: Tree = replace_nodes(tree, restore) if durations else tree
-    return restored
+    return replace_nodes(tree, restore) if durations else tree
 
 
 def keeps_shape(tree: Tree, reshaped: set[str], find_type: FindType) -> bool:

@@ -55,7 +55,6 @@ from peerdisco.dataset.query.trees import (
 )
 from peerdisco.dataset.sql.expressions import Tree, is_random_tree, replace_nodes
 
-_TOO_MANY_ROWS = "a scalar subquery returned more than one row: aggregate it, or add LIMIT 1"
 _THREE_VALUED = "CASE WHEN $1 THEN true WHEN $2 THEN NULL ELSE false END"
 
 
@@ -97,8 +96,7 @@ class OuterRows:
             is_required = any(node is other for other in required)
             return self._scalar(node["subquery_plan"], is_required=is_required)
 
-        evaluated: Tree = replace_nodes(tree, evaluate_node)
-        return evaluated
+        return replace_nodes(tree, evaluate_node)
 
     def _filter_by_join(self, condition: Tree) -> bool:
         """Try to apply an EXISTS, IN or ANY condition as a semi join or an anti join.
@@ -153,7 +151,9 @@ class OuterRows:
             return self._join_aggregates(rows, relation.calls, value, is_required=is_required)
         calls = self._name_calls(template("count(*)"), template("min($1)", output))
         self._steps.single_values.add(list(calls)[-1])
-        message = string_constant(_TOO_MANY_ROWS)
+        message = string_constant(
+            "a scalar subquery returned more than one row: aggregate it, or add LIMIT 1"
+        )
         value = template("CASE WHEN $1 > 1 THEN error($3) ELSE $2 END", *calls, message)
         return self._join_aggregates(subquery.relation, calls, value)
 

@@ -65,6 +65,7 @@ from peerdisco.dataset.sources.files import File, inspect_files, warn_of_folders
 from peerdisco.dataset.sources.formats import refuse_binary
 from peerdisco.dataset.sources.source import Source
 from peerdisco.spec.writing.written_output import is_part
+from peerdisco_common.grouping import group_pairs
 
 SAMPLE_BYTES = 2 << 20
 SAMPLE_ROWS = 20_000
@@ -275,10 +276,10 @@ def _with_last_chunks(
     names = {name for name, is_last in marks if is_last and origin_of(name)[1]}
     chunks = [file for file in files if file.name in names]
     ends = inspect_files(cluster, chunks, lambda content, _: _read_end(content, None))
-    ends_of: dict[str, list[str]] = {}
-    for number, chunk in enumerate(chunks):
-        end = "" if isinstance(ends, Exception) else ends[number]
-        ends_of.setdefault(origin_of(chunk.name)[0], []).append(end)
+    ends_of = group_pairs(
+        (origin_of(chunk.name)[0], "" if isinstance(ends, Exception) else ends[number])
+        for number, chunk in enumerate(chunks)
+    )
 
     def check(sample: Sample) -> Sample:
         if sample.file not in ends_of or sample.is_exact:
@@ -323,10 +324,9 @@ def _group_by_column(
     samples: Sequence[Sample], chunked: Collection[str]
 ) -> dict[str, ColumnSample]:
     """Regroup per-file samples by column, ignoring the letter case of column names."""
-    by_name: dict[str, list[tuple[Sample, str]]] = {}
-    for sample in samples:
-        for name in sample.texts.column_names:
-            by_name.setdefault(name.lower(), []).append((sample, name))
+    by_name = group_pairs(
+        (name.lower(), (sample, name)) for sample in samples for name in sample.texts.column_names
+    )
     return {
         occurrences[0][1]: ColumnSample(
             [(sample.file, sample.texts[name].combine_chunks()) for sample, name in occurrences],

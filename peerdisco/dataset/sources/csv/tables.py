@@ -28,7 +28,7 @@ from peerdisco.dataset.sources.doubts import describe_doubts
 from peerdisco.dataset.tables.schemas import FILLER
 from peerdisco.dataset.task_warnings import warn_in_task
 from peerdisco.functions.findings import findings, report_finding
-from peerdisco.functions.task import Task, this_input_name
+from peerdisco.functions.task import task_facts, this_input_name
 from peerdisco.spec.running_task import RowWatcher
 
 
@@ -146,8 +146,7 @@ class TableReader:
                 if len(batch):
                     yield batch
         if inference:
-            assert Task.unasked is not None
-            for update in inference.findings(Task.unasked.taskid):
+            for update in inference.findings(task_facts().taskid):
                 report_finding(this_input_name(), update)
 
     def _check(self, column: Column, strings: pa.Array) -> None:

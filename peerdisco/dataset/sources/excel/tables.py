@@ -23,7 +23,6 @@ from peerdisco.dataset.sources.excel.sheets import Sheet, check_footer
 
 BLOCK_CELLS = 1 << 17
 """The number of cells that are Python objects at the same time."""
-NOT_AVAILABLE = "#N/A"
 
 _CALCULATE = "open the workbook in a spreadsheet program, recalculate it and save it"
 _DOUBTFUL_KINDS = (Kind.NO_RESULT, Kind.DOUBTFUL_ZERO, Kind.MERGED_NUMBER, Kind.ERROR)
@@ -171,7 +170,7 @@ class _Blocks:
                 f"To repeat it as a label, pass schema={{{column.name!r}: str}}. Otherwise, "
                 "unmerge the cells"
             )
-        nulls = NOT_AVAILABLE, *getattr(self._null_values, "strings", ())
+        nulls = "#N/A", *getattr(self._null_values, "strings", ())
         if cell.kind is Kind.ERROR and cell.text not in nulls:
             option = f"null_values=[{cell.text!r}]"
             return f"{name} has the error {cell.text}. To read it as null, pass {option}"

@@ -187,8 +187,7 @@ class _Xlsx:
         if kind == "n":
             if is_formula and not value and self._is_uncalculated:
                 return Cell(Kind.DOUBTFUL_ZERO, "0")
-            number_format = self._find_format(stored)
-            return convert_number(value, number_format, is_1904=self._is_1904)
+            return convert_number(value, self._find_format(stored), is_1904=self._is_1904)
         if kind == "b":
             return Cell(Kind.BOOLEAN, str(value).lower())
         if kind == "d":
@@ -229,8 +228,7 @@ class _Xls:
                 yield Merge(top + 1, bottom, left)
 
     def rows(self, sheet: str) -> Iterator[Row]:
-        worksheet = self._book.sheet_by_name(sheet)
-        for number, row in enumerate(worksheet.get_rows(), 1):
+        for number, row in enumerate(self._book.sheet_by_name(sheet).get_rows(), 1):
             cells = {
                 index: self._convert(cell) for index, cell in enumerate(row) if cell.value != ""
             }
