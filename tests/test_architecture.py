@@ -8,6 +8,7 @@ import ast
 import gc
 import graphlib
 import re
+from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cache, cached_property
@@ -163,6 +164,38 @@ backup runs scheduled_programs
 """The modules and folders of the client, from the bottom. A paragraph is a layer."""
 
 FUNCTION_LINES_MAX = 70
+
+STATEMENT_BUDGETS = {
+    "peerdisco/node": 27_800,
+    "peerdisco/dataset": 23_150,
+    "simulations": 15_050,
+    "peerdisco/client": 14_500,
+    "dht_storage": 9_600,
+    "peerdisco/worker": 8_800,
+    "peerdisco/dataflow": 7_300,
+    "peerdisco/host": 3_650,
+    "peerdisco/cli": 2_950,
+    "peerdisco/spec": 2_800,
+    "peerdisco/program": 2_650,
+    "election": 2_650,
+    "common": 2_500,
+    "webui": 2_200,
+    "gossip": 1_900,
+    "peerdisco/disco": 1_750,
+    "peerdisco/deploy": 1_650,
+    "peerdisco/items": 1_200,
+    "peerdisco": 1_100,
+    "peerdisco/functions": 800,
+    "peerdisco/exporter": 550,
+    "peerdisco/stores": 500,
+    "peerdisco/foreign": 400,
+    "peerdisco/security": 300,
+    "peerdisco/demo": 250,
+    "peerdisco/native": 150,
+}
+"""The most statements of each package, without imports and docstrings. Growth is a decision."""
+UNUSED_STATEMENTS_MAX = 200
+"""A package that has shrunk by more than this must lower its budget."""
 
 SET_MAKERS = ("set", "frozenset")
 SET_ANNOTATIONS = ("set", "frozenset", "Set", "AbstractSet", "MutableSet")
@@ -543,6 +576,28 @@ def test_the_source_follows_each_architecture_rule(rule, modules):
         f"{module.path}:{line}: {what}" for module in modules for line, what in rule(module)
     ]
     assert [] == offences, "\n".join(offences)
+
+
+def _count_statements(module):
+    statements = (node for node in ast.walk(module.tree) if isinstance(node, ast.stmt))
+    return sum(
+        not isinstance(node, ast.Import | ast.ImportFrom)
+        and not (isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant))
+        for node in statements
+    )
+
+
+def test_each_package_keeps_to_its_budget_of_statements(modules):
+    counts = Counter()
+    for module in modules:
+        folders = module.path.parent.parts
+        counts["/".join(folders[: 2 if folders[0] == "peerdisco" else 1])] += _count_statements(
+            module
+        )
+    unused = {name: STATEMENT_BUDGETS.get(name, 0) - count for name, count in counts.items()}
+    assert {} == {
+        name: left for name, left in unused.items() if not 0 <= left <= UNUSED_STATEMENTS_MAX
+    }
 
 
 def test_no_test_file_imports_another():
