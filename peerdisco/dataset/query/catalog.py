@@ -20,16 +20,18 @@ from peerdisco.dataset.dataset import Dataset
 from peerdisco.dataset.execution.running import Run
 from peerdisco.dataset.plan.nodes import Node, find_loads, walk
 from peerdisco.dataset.plan.python_steps import Function
+from peerdisco.dataset.plan.sql_steps import Project
 from peerdisco.dataset.query.file_functions import call_file_function
 from peerdisco.dataset.query.folder_columns import expand_home, list_folder_columns
 from peerdisco.dataset.query.grammar import NAME_PARTS_MAX, refuse
 from peerdisco.dataset.query.parsing import Name
+from peerdisco.dataset.query.planning.nodes import add_step
 from peerdisco.dataset.query.script import Script, lowercase
 from peerdisco.dataset.results import Rows
 from peerdisco.dataset.sources.deliveries import COLUMNS
 from peerdisco.dataset.sources.json_lines import is_json
-from peerdisco.dataset.sql.expressions import Tree, tree_to_sql
-from peerdisco.dataset.tables.schemas import UNKNOWN, lowercase_names, narrow_schema, visible_names
+from peerdisco.dataset.sql.expressions import Tree, column, tree_to_sql
+from peerdisco.dataset.tables.schemas import UNKNOWN, lowercase_names, visible_names
 from peerdisco.errors import BadQuery
 from peerdisco.spec.writing.table_folders import PARQUET
 from peerdisco_common.urls import TAG
@@ -164,9 +166,10 @@ class Catalog:
         for key in self.narrowed:
             node = self._nodes.pop(key)
             if not needs_others:
-                self._nodes[key] = replace(
-                    node, schema=narrow_schema(node.schema, node.names - {OTHER_COLUMNS})
-                )
+                # The files still contain the other columns, so a step has to drop them.
+                names = (name for name in visible_names(node.schema) if name != OTHER_COLUMNS)
+                selection = Project({name: column(name) for name in names}, keeps_others=False)
+                self._nodes[key] = add_step(selection, node)
 
     def _open(self, key: Hashable, name: str, create: Callable[[], Dataset]) -> Node:
         if key in self._nodes:

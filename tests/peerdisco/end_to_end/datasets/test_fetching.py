@@ -10,7 +10,7 @@ pd = pytest.importorskip("pandas")
 import numpy as np  # noqa: E402
 import pyarrow as pa  # noqa: E402
 
-from peerdisco import BadQuery, Job, call, from_items  # noqa: E402
+from peerdisco import BadQuery, Job, JobError, call, from_items  # noqa: E402
 from tests.peerdisco.end_to_end.conftest import Nodes, client  # noqa: E402
 
 ROWS = 300_000
@@ -114,3 +114,23 @@ def test_each_task_changes_only_its_own_copy_of_a_large_array(cluster):
     job = Job(peer=cluster).run(input=inputs, map=change, params={"matrix": matrix})
     assert list(job.result()) == [(2, 0)] * 5
     assert list(Job(job.name, cluster).debug("map:0", trusted=True))
+
+
+@pytest.mark.parametrize("sizes", [(1, ROWS), (ROWS, 1), (ROWS, ROWS)])
+def test_a_resumed_job_keeps_its_tasks_whatever_the_size_of_its_arrays(cluster, sizes):
+    def run(size, **options):
+        weights, fails = np.ones(size), not options
+
+        def count(line, _params):
+            if line == "1" and fails:
+                raise ValueError("not yet")
+            yield line, len(weights)
+
+        return Job(peer=cluster).run(
+            input=["raw://0", "raw://1"], map=count, max_cores=1, **options
+        )
+
+    failed = run(sizes[0])
+    with pytest.raises(JobError, match="not yet"):
+        failed.wait()
+    assert dict(run(sizes[1], resume=failed).result()) == {"0": sizes[0], "1": sizes[1]}
