@@ -171,7 +171,7 @@ class QueryFacts:
         choices = derive_choices(self.options, None if self.resumes_statement else self.resumed)
         # Cached tasks must fit every action. The resumed job may have left the cast to its client.
         is_wanted = self.resumed is not None or (self.is_fetched and not self.options.get("cache"))
-        return replace(choices, may_cast_in_client=is_wanted and not self.is_stored)
+        return replace(choices, may_cast_in_client=is_wanted and not self.is_written)
 
     @cached_property
     def room(self) -> Room:

@@ -83,7 +83,9 @@ def test_the_client_casts_inferred_types_as_a_stage_does(cluster, rows):
     assert outcomes[0] == outcomes[1]
 
 
-@pytest.mark.parametrize("actions", [("to_arrow", "collect"), ("collect", "to_arrow")])
+@pytest.mark.parametrize(
+    "actions", [("to_arrow", "collect"), ("to_arrow", "persist"), ("collect", "to_arrow")]
+)
 def test_either_action_resumes_the_job_of_the_other(cluster, tmp_path, actions):
     def halve(number):
         if number == 3 and not (tmp_path / "mended").exists():
@@ -97,9 +99,11 @@ def test_either_action_resumes_the_job_of_the_other(cluster, tmp_path, actions):
     (failed,) = cluster.jobs().jobs
     (tmp_path / "mended").touch()
     result = getattr(halves, actions[1])(resume=failed.name)
-    assert pa.table(result)["half"].to_pylist() == [0, 0.5, 1, 1.5]
     assert count_stages(cluster) == [1 if actions[0] == "to_arrow" else 2] * 2
     assert any(cluster.job(job.name).stages[0].reused for job in cluster.jobs().jobs)
+    if actions[1] == "persist":
+        assert result.map(lambda row: repr(row["half"])).take(1) == ["0.0"]
+    assert pa.table(result)["half"].to_pylist() == [0, 0.5, 1, 1.5]
 
 
 def test_each_task_changes_only_its_own_copy_of_a_large_array(cluster):
