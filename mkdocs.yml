@@ -76,7 +76,6 @@ nav:
       - docs/reference/call-errors.md
       - docs/reference/call-limits.md
       - docs/reference/map-and-executor.md
-      - docs/reference/checks.md
       - docs/reference/tested.md
       - docs/reference/commands.md
       - docs/reference/csv.md
