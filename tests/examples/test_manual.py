@@ -21,7 +21,7 @@ pytestmark = pytest.mark.ci
 DOCS = Path(__file__).parents[2] / "docs"
 EXAMPLE_FENCES = ("```pycon", "```console")
 DEFAULT_ADDRESS = "localhost:8989"
-CONTRIBUTOR_PAGES = {"architecture.md", "reliability.md", "checks.md"}
+CONTRIBUTOR_PAGES = {"architecture.md", "reliability.md"}
 """Their commands need a clone of the repository."""
 
 RUNNER = """

@@ -129,7 +129,7 @@ def write_table(node):
     )
     write = Write(JOB, change)
     paths = write.paths("parquet", "0" * 8, [""], has_rows=True)
-    state = SimpleNamespace(spec=spec)
+    state = SimpleNamespace(submitted_spec=spec)
     return node.do(
         _compare_and_swap(node.ports, state, write, paths, lambda _: [("raw://1",)], JOB)
     )
