@@ -43,5 +43,5 @@ def plan_on_used_columns(script: Script, catalog: Catalog, plan: Callable[[], No
 
 def _finds_columns(part: Tree) -> bool:
     """Return True for syntax that selects columns by pattern, by position or by omission."""
-    is_listed = part.get("class") == "STAR" or part.get("type") == "PIVOT"
-    return is_listed or part.get("ref_type") == "NATURAL" or bool(part.get("column_name_alias"))
+    takes_all = part.get("class") == "STAR" or part.get("type") == "PIVOT"
+    return takes_all or part.get("ref_type") == "NATURAL" or bool(part.get("column_name_alias"))
