@@ -70,11 +70,11 @@ def measure_swim(seconds: float) -> dict[str, object]:
     """Measure how fast the simulator runs gossip among 1,000 settled nodes, with 1 % loss."""
     with World(1) as world:
         swim.boot(Arena(world, Schedule(nodes=SWIM_NODES)))
-        datagrams = world.network.traffic.datagrams_sent
+        datagrams = world.network.datagrams_sent
         began = time.process_time()
         world.run_for(seconds)
         cpu_s = time.process_time() - began
-        datagrams = world.network.traffic.datagrams_sent - datagrams
+        datagrams = world.network.datagrams_sent - datagrams
         assert not world.failures, world.failures[0].line()
     print(
         f"swim: {seconds:.0f} s of {SWIM_NODES} nodes in {cpu_s:.1f} CPU s, "

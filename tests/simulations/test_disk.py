@@ -162,8 +162,11 @@ def test_an_atomic_write_survives_a_crash_at_every_step(world):
             await disk.write("a", b"old" * 1000)
             await disk.write("a", b"new" * 1000)
 
-        def crash(*_, node=node, disk=disk, at=crash_at):
-            if disk.steps == at:
+        steps: list[str] = []
+
+        def crash(step, _path, node=node, steps=steps, at=crash_at):
+            steps.append(step)
+            if len(steps) == at:
                 node.cut_power()
 
         disk.before_step = crash

@@ -157,9 +157,9 @@ def test_at_most_one_disk_loss_is_injected():
 
 def test_fired_faults_are_recorded_with_node_names():
     outcome = run(Fault(1.0, "kill", "leader:layout"), Fault(2.0, "partition", "minority"))
-    names = [fault.target for fault in outcome.fired_faults]
-    assert all(name[:1] == "n" and name[1:].isdigit() for name in names), names
     events = [event for event in outcome.events if event.kind == "fault"]
+    names = [str(event.data["nodes"]) for event in events]
+    assert all(name[:1] == "n" and name[1:].isdigit() for name in names), names
     assert "leader:layout" == events[0].data["target"]
 
 

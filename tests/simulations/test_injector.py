@@ -32,7 +32,8 @@ def execute(faults):
             if [cut] != cuts[-1:]:
                 cuts.append(cut)
         assert not world.failures
-    return injector.fired_faults, cuts
+        fired = [event for event in arena.recorder.events if event.kind == "fault"]
+    return [Fault(one.at, str(one.data["kind"]), str(one.data["nodes"])) for one in fired], cuts
 
 
 def test_nodes_have_the_zones_and_resources_of_the_schedule():

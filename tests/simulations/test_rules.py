@@ -20,7 +20,7 @@ from peerdisco_sim.rules.lookups import Trail, describe_lookup_error, hops_max
 from peerdisco_sim.rules.membership import Belief, MembershipRules, RetransmitRules
 from peerdisco_sim.rules.raft import TERMS_MAX, LogEntry, Members, RaftRules
 from peerdisco_sim.rules.registers import AcceptorRules
-from peerdisco_sim.rules.traffic import WINDOW_S, CopyLimit, RateLimit
+from peerdisco_sim.rules.traffic import CopyLimit, RateLimit
 from peerdisco_sim.run.excuses import hides_data, is_excused
 from peerdisco_sim.world.recorder import TimedEvent
 
@@ -77,7 +77,7 @@ def test_raft_healthy_history_passes():
     rules.snapshotted("g", "b", 1, 1, b"s")
     elected(rules, 2, "b", "c")
     assert verdicts.taken() == []
-    assert (rules.leaders, rules.commits) == (2, 1)
+    assert (len(rules.group("g").leaders), rules.group("g").top) == (2, 1)
 
 
 def test_raft_two_leaders_of_one_term_are_noticed():
@@ -280,7 +280,6 @@ def test_traffic_storms_are_noticed_and_busy_hours_are_not():
     for _ in range(200):
         rate.add("a", 100.0)
     assert verdicts.rules == ["too much"]
-    assert rate.peak == 200 / WINDOW_S
 
 
 def test_traffic_copies_without_need_are_noticed():
@@ -341,7 +340,6 @@ def test_registers_promises_that_are_kept_are_fine():
     rules.responded("a", 3)
     rules.asked("a", 3)
     assert verdicts.taken() == []
-    assert rules.accepted == 2
 
 
 def test_registers_broken_promises_are_noticed():

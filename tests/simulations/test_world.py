@@ -389,19 +389,6 @@ def test_closing_ends_generators_tasks_and_stubborn_tasks_quietly():
     assert [] == world.failures
 
 
-def test_a_signal_reaches_its_handler(world, node):
-    got: list[str] = []
-
-    async def listen():
-        asyncio.get_running_loop().add_signal_handler(15, got.append, "term")
-
-    node.spawn(listen())
-    world.run_for(1)
-    node.signal(15)
-    world.run_for(1)
-    assert ["term"] == got
-
-
 @pytest.mark.parametrize("depth", [5, 60])
 def test_process_that_hangs_during_shutdown_is_still_ended(depth):
     ended: list[int] = []

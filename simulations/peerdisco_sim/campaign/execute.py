@@ -22,7 +22,7 @@ from peerdisco_sim.checkers.marks import merge_marks
 from peerdisco_sim.network.network import Conditions
 from peerdisco_sim.run.arena import Arena, Phase, Workload
 from peerdisco_sim.run.injector import Injector, check_fault
-from peerdisco_sim.run.schedule import BadSchedule, Fault, Schedule, check_params
+from peerdisco_sim.run.schedule import BadSchedule, Schedule, check_params
 from peerdisco_sim.run.settings import EXPLICIT_ONLY, GUARANTEES, RANGES
 from peerdisco_sim.run.trust import Trust
 from peerdisco_sim.scenarios import SCRIPTS
@@ -60,7 +60,6 @@ class RunOutcome:
     Attributes:
         fired: The number of injected faults, by kind.
         missed: The number of faults that had no target, had no effect, or were due too late.
-        fired_faults: The injected faults, with actual times and node names in place of selectors.
         steps: The number of callbacks and events that were dispatched.
         digest: A hash of network traffic, times and dispatch order; equal for equal seeds.
         operations: Client operations that were checked.
@@ -75,7 +74,6 @@ class RunOutcome:
     failures: Sequence[Failure] = ()
     fired: dict[str, int] = field(default_factory=dict)
     missed: dict[str, int] = field(default_factory=dict)
-    fired_faults: Sequence[Fault] = ()
     events: Sequence[TimedEvent] = ()
     virtual_s: float = 0.0
     steps: int = 0
@@ -304,7 +302,6 @@ class _Execution:
             failures=tuple(world.failures),
             fired=dict(self.injector.fired),
             missed=dict(+self.injector.missed),
-            fired_faults=tuple(self.injector.fired_faults),
             events=self.arena.recorder.events,
             virtual_s=world.now,
             steps=world.steps,

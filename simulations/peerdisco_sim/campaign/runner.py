@@ -19,6 +19,7 @@ import traceback
 import warnings
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import islice
 
 import msgspec
 
@@ -102,10 +103,7 @@ def _start_children(
     processes: int,
     memory_bytes_max: int,
 ) -> None:
-    while len(running) < processes:
-        run = next(waiting, None)
-        if run is None:
-            return
+    for run in islice(waiting, processes - len(running)):
         reader, writer = os.pipe()
         sys.stdout.flush()
         sys.stderr.flush()
@@ -133,9 +131,8 @@ def _run_in_child(run: Run, writer: int, memory_bytes_max: int) -> None:
             run.schedule, run.label, run.replay, "harness", traceback.format_exc()
         )
     try:
-        data = msgspec.json.encode(result)
-        while data:
-            data = data[os.write(writer, data) :]
+        with os.fdopen(writer, "wb") as pipe:
+            pipe.write(msgspec.json.encode(result))
     finally:
         os._exit(0)
 

@@ -44,9 +44,6 @@ class ProgressChecker(Checker):
             return ""
         return f"N6: a client has done {self._done} of {ROUNDS} rounds. {self._last_error}"
 
-    def at_rest(self) -> None:
-        """Do nothing, because `waiting_for` has already verified the client's progress."""
-
     def _on_event(self, event: TimedEvent) -> None:
         if event.kind == "phase" and event.detail == Phase.RECOVERY:
             # Deferred: the core is about to be healed.

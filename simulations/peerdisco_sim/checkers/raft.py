@@ -5,6 +5,7 @@ is first applied, the checker reads the voters' stores to verify that a quorum h
 """
 
 from dataclasses import dataclass
+from functools import partial
 
 import msgspec
 
@@ -114,15 +115,12 @@ class RaftChecker(Checker):
     def _observe(self, name: str, node: Node) -> None:
         groups = node.groups
 
-        def sent(to: str, group: str, message: GroupMessage) -> None:
-            self._on_sent(groups.me, to, group, message)
-
         def dissolved(group: str) -> None:
             member = groups.get(group)
             self.rules.forgotten(group, groups.me, 0 if member is None else member.core.log.last)
 
         taps.after(groups, "_admit", lambda group, *_: self._on_admitted(name, group))
-        taps.before(groups, "post", sent)
+        taps.before(groups, "post", partial(self._on_sent, groups.me))
         taps.before(groups, "dissolve", dissolved)
 
     def _on_admitted(self, name: str, group: Group) -> None:

@@ -184,10 +184,13 @@ class _Scan:
     generators: list[weakref.ref[random.Random]] = []  # noqa: RUF012 - replaced, never changed
 
 
-def _scan() -> type[_Scan]:
-    """Find names bound to the real functions, and random generators created by libraries."""
+def scan_modules() -> None:
+    """Find the real clocks and generators in loaded modules, so that they can be replaced.
+
+    Modules that are loaded later import the replacements directly.
+    """
     if _Scan.modules == len(sys.modules):
-        return _Scan
+        return
     names = {id(real): name for name, real in _REAL.items() if name in _REPLACEMENTS}
     _Scan.sites = [
         (vars(module), attribute, names[id(value)])
@@ -199,7 +202,6 @@ def _scan() -> type[_Scan]:
     gc.unfreeze()  # frozen objects are not listed
     _Scan.generators = [weakref.ref(o) for o in gc.get_objects() if type(o) is random.Random]
     _Scan.modules = len(sys.modules)
-    return _Scan
 
 
 class Ambient:
@@ -212,27 +214,18 @@ class Ambient:
         self._world = world
         self._global_state = stream(world.seed, "global").getstate()
         self._library_states: dict[int, Any] = {}
-        self._last_scan: type[_Scan] = _Scan
-
-    def scan_modules(self) -> None:
-        """Find the real clocks and generators in loaded modules, so that they can be replaced.
-
-        Modules that are loaded later import the replacements directly.
-        """
-        self._last_scan = _scan()
 
     @contextmanager
     def installed(self) -> Iterator[None]:
         """Replace clocks, randomness and sockets by the world's for the duration of the block."""
         if threading.Thread.start is _START_THREAD:  # in any thread
             raise EscapedSimulation("another simulation is already running")
-        scan = self._last_scan
-        undo = [(names, attribute, names[attribute]) for names, attribute, _ in scan.sites]
-        for names, attribute, key in scan.sites:
+        undo = [(names, attribute, names[attribute]) for names, attribute, _ in _Scan.sites]
+        for names, attribute, key in _Scan.sites:
             names[attribute] = _REPLACEMENTS[key]
         real_socket = socket.socket
         outer_state = random.getstate()
-        generators = [g for g in (ref() for ref in scan.generators) if g is not None]
+        generators = [g for g in (ref() for ref in _Scan.generators) if g is not None]
         outer_states = self._lend_generators(generators)
         random.setstate(self._global_state)
         socket.socket = self._world.socket_class  # type: ignore[misc,assignment]  # replaced on purpose

@@ -64,11 +64,7 @@ class Dial:
 
     @property
     def _is_over(self) -> bool:
-        return self.established.done() or self._node.loop is not self._loop
-
-    @property
-    def _loop(self) -> asyncio.AbstractEventLoop:
-        return self.established.get_loop()
+        return self.established.done() or self._node.loop is not self.established.get_loop()
 
     def _send_syn(self, _: None) -> None:
         if self._is_over:
@@ -115,7 +111,6 @@ class Dial:
             )
             self.established.set_exception(error)
             return
-        self._network.traffic.connections += 1
         connection = Connection(self._world, (self._node, self._local), (target, self._address))
         self._sock.end = connection.ends[0]
         self._sock.peer = self._address

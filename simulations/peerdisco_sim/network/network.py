@@ -8,6 +8,7 @@ import math
 from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from itertools import product
 from typing import TYPE_CHECKING
 
 from peerdisco_sim.network.addresses import ANY, Address, is_loopback
@@ -47,23 +48,13 @@ LAN = Conditions()
 """The conditions of a healthy local network."""
 
 
-@dataclass(slots=True)
-class Traffic:
-    """Counters of the traffic that the simulated network has carried."""
-
-    datagrams_sent: int = 0
-    datagrams_lost: int = 0
-    connections: int = 0
-    bytes_sent: int = 0
-
-
 class Network:
     """The links between all simulated machines, and their faults."""
 
     def __init__(self, world: World, conditions: Conditions) -> None:
         self.world = world
         self.conditions = conditions
-        self.traffic = Traffic()
+        self.datagrams_sent = 0
         self.hosts: dict[str, SimNode] = {}
         self.tap: Callable[[Address, Address, bytes], bytes | None] | None = None
         """A hook that receives each datagram's source, target and data.
@@ -71,7 +62,7 @@ class Network:
         It returns the data to deliver, or None to drop the datagram.
         """
         self._links: dict[tuple[str, str], Conditions] = {}
-        self._cuts: dict[tuple[str, str], int] = {}
+        self._cuts: Counter[tuple[str, str]] = Counter()
         self.tcp_cuts: Counter[tuple[str, str]] = Counter()
         """The links on which a firewall drops all TCP packets, each with the number of rules."""
         self.udp_cuts: Counter[tuple[str, str]] = Counter()
@@ -94,22 +85,11 @@ class Network:
 
     def cut(self, sources: Iterable[SimNode], targets: Iterable[SimNode]) -> None:
         """Drop all packets from the sources to the targets, in that direction only."""
-        targets = list(targets)
-        for source in sources:
-            for target in targets:
-                if source is not target:
-                    link = source.ip, target.ip
-                    self._cuts[link] = self._cuts.get(link, 0) + 1
+        self._cuts += _count_links(sources, targets)
 
     def mend(self, sources: Iterable[SimNode], targets: Iterable[SimNode]) -> None:
         """Undo one call of `cut`. Links that another cut also includes stay cut."""
-        targets = list(targets)
-        for source in sources:
-            for target in targets:
-                link = source.ip, target.ip
-                left = self._cuts.pop(link, 0) - 1
-                if left > 0:
-                    self._cuts[link] = left
+        self._cuts -= _count_links(sources, targets)
 
     def partition(self, left: Iterable[SimNode], right: Iterable[SimNode]) -> None:
         """Cut the links between two groups of nodes, in both directions."""
@@ -189,11 +169,10 @@ class Network:
         if conditions.loss and draws.random() < _loss(conditions.loss, size):
             return []
         delays = [self._delay(source, target, size, conditions, draws)]
-        if conditions.duplicate or conditions.reorder:
-            if conditions.reorder and draws.random() < conditions.reorder:
-                delays[0] *= draws.uniform(1.0, _REORDER_FACTOR_MAX)
-            if conditions.duplicate and draws.random() < conditions.duplicate:
-                delays.append(delays[0] * draws.uniform(1.0, _REORDER_FACTOR_MAX))
+        if conditions.reorder and draws.random() < conditions.reorder:
+            delays[0] *= draws.uniform(1.0, _REORDER_FACTOR_MAX)
+        if conditions.duplicate and draws.random() < conditions.duplicate:
+            delays.append(delays[0] * draws.uniform(1.0, _REORDER_FACTOR_MAX))
         return delays
 
     def _conditions_of(self, source: str, target: str) -> Conditions:
@@ -212,6 +191,13 @@ class Network:
         start = max(self.world.now, self._busy_until.get(source, 0.0))
         self._busy_until[source] = start + transmission_s
         return start + transmission_s - self.world.now
+
+
+def _count_links(
+    sources: Iterable[SimNode], targets: Iterable[SimNode]
+) -> Counter[tuple[str, str]]:
+    pairs = product(sources, targets)
+    return Counter((source.ip, target.ip) for source, target in pairs if source is not target)
 
 
 def _loss(loss: float, size: int) -> float:

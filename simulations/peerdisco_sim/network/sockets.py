@@ -97,7 +97,6 @@ class SimSocket:
         self.listener: Listener | None = None
         self.end: End | None = None
         self.endpoint: UdpTransport | None = None
-        self.listening = False
 
     @classmethod
     def of_end(cls, end: End) -> SimSocket:
@@ -133,10 +132,9 @@ class SimSocket:
         self.peer = address
 
     def listen(self, backlog: int = 100) -> None:  # noqa: ARG002 - the listener has it
-        """Mark the socket as listening. Connections are accepted once the event loop serves it."""
+        """Bind an unbound socket. Connections are accepted once the event loop serves it."""
         if self.local is None:
             self.bind((ANY, 0))
-        self.listening = True
 
     def close(self) -> None:
         """Release the socket's address.

@@ -196,7 +196,6 @@ class Connection:
                 return
             item = end.waiting.popleft()
             size = HEADER_BYTES + (len(item) if isinstance(item, bytes) else 0)
-            network.traffic.bytes_sent += size
             when = world.now + network.delay(source, target, size)
             retry_s = _RETRY_S_MIN
             while retry_s < _RETRY_S_MAX and network.is_lost(source, target, 0):

@@ -9,7 +9,6 @@ import asyncio
 import contextvars
 import errno
 from asyncio import constants, futures, protocols, transports, trsock
-from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -189,9 +188,6 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
         if data:
             self._buffer += data
             self._maybe_pause_protocol()  # type: ignore[attr-defined]  # of the mixin
-
-    def writelines(self, list_of_data: Iterable[Any]) -> None:
-        self.write(b"".join(list_of_data))
 
     def writable(self) -> None:
         """Schedule a write of buffered data. The simulated kernel calls this when it has space."""

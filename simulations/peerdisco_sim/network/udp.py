@@ -82,9 +82,7 @@ class UdpTransport(asyncio.DatagramTransport):
     def _send(self, address: Address, data: bytes) -> None:
         network = self._network
         own = self._node
-        traffic = network.traffic
-        traffic.datagrams_sent += 1
-        traffic.bytes_sent += len(data)
+        network.datagrams_sent += 1
         node, address = network.route(own, address)
         local = self._sock.local or self._sock.bind_towards(address[0])
         source = (address[0] if node is own else own.ip, local[1])
@@ -94,12 +92,8 @@ class UdpTransport(asyncio.DatagramTransport):
                 return
             data = tapped
         if node is None:
-            traffic.datagrams_lost += 1
             return
-        delays = network.datagram_delays(own.ip, node.ip, len(data))
-        if not delays:
-            traffic.datagrams_lost += 1
-        for delay in delays:
+        for delay in network.datagram_delays(own.ip, node.ip, len(data)):
             self._world.push(self._world.now + delay, _arrive, (self, node, source, address, data))
 
     # -- receiving ---------------------------------------------------------------------------
@@ -117,7 +111,6 @@ class UdpTransport(asyncio.DatagramTransport):
                 self._report(error, "datagram_received")
             return
         if self._buffered_bytes + len(data) > _RECEIVE_BUFFER_BYTES:
-            self._network.traffic.datagrams_lost += 1
             return
         self._buffered_bytes += len(data)
         loop.call_soon(self._receive_later, data, source, context=self._context)
@@ -132,7 +125,7 @@ class UdpTransport(asyncio.DatagramTransport):
 
         Only a connected socket receives this error.
         """
-        if self._closing or self._sock.peer is None:
+        if self._loop.dead or self._closing or self._sock.peer is None:
             return
         error = ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
         self._loop.call_soon(self._protocol.error_received, error, context=self._context)
@@ -178,20 +171,11 @@ class UdpTransport(asyncio.DatagramTransport):
 def _arrive(packet: tuple[UdpTransport, SimNode, Address, Address, bytes]) -> None:
     sender, node, source, address, data = packet
     world = node.world
-    traffic = world.network.traffic
-    sock = node.udp_ports.find(*address) if node.is_powered else None
+    if not node.is_powered:
+        return
+    sock = node.udp_ports.find(*address)
     if sock is None or sock.endpoint is None:
-        traffic.datagrams_lost += 1
-        if node.is_powered:
-            world.push(world.now, _refuse, sender)
-        return
-    if sock.peer is not None and sock.peer != source:
-        traffic.datagrams_lost += 1
-        return
-    world.record_wire(_WIRE_UDP, source[1], address[1] ^ node.number, data)
-    sock.endpoint.receive(data, source)
-
-
-def _refuse(sender: UdpTransport) -> None:
-    if not sender._loop.dead:
-        sender.refuse()
+        world.push(world.now, UdpTransport.refuse, sender)
+    elif sock.peer is None or sock.peer == source:
+        world.record_wire(_WIRE_UDP, source[1], address[1] ^ node.number, data)
+        sock.endpoint.receive(data, source)

@@ -10,7 +10,6 @@ import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
-from types import FrameType
 
 import click
 
@@ -55,7 +54,7 @@ def real(
     anything was violated. As root each daemon gets its own network namespace and file
     system; unsupported faults are skipped and listed. Everything is removed at the end.
     """
-    signal.signal(signal.SIGTERM, _interrupt)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # as for Ctrl-C, the run cleans up
     log = _quiet if as_json else click.echo
     if not loopback:
         _sweep(log)
@@ -149,11 +148,6 @@ def _sweep(log: Callable[[str], object]) -> None:
     with contextlib.suppress(OSError):
         for name in sweep():
             log(f"removed {name}, left by a run that was killed")
-
-
-def _interrupt(_: int, __: FrameType | None) -> None:
-    """Handle SIGTERM like Ctrl-C, so that the run cleans up."""
-    raise KeyboardInterrupt
 
 
 def _quiet(_: str) -> None:

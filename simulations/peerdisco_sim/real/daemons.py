@@ -151,10 +151,6 @@ class Daemon:
             self._process.kill()
             self._process.wait()
 
-    def terminate(self) -> None:
-        """Stop the daemon with SIGTERM, so that it leaves the cluster."""
-        self.stop()
-
     def pause(self) -> None:
         self._signal(signal.SIGSTOP)
         self.is_paused = True

@@ -191,26 +191,22 @@ class _RealExecution:
     def _tick(self, injector: RealInjector) -> None:
         """Inject the faults that are due, and check which daemons have exited."""
         while self._agenda and self._agenda[0][0] <= self._now():
-            self._act(heapq.heappop(self._agenda)[2])
+            _, _, action = heapq.heappop(self._agenda)
+            try:
+                action()
+            except ToolFailed as error:
+                self._fail("harness", str(error))
         self._watch(injector)
-
-    def _act(self, action: Callable[[], None]) -> None:
-        try:
-            action()
-        except ToolFailed as error:
-            self._fail("harness", str(error))
 
     def _inflict(self, injector: RealInjector, fault: Fault) -> None:
         try:
             victims = injector.inflict(fault)
-        except NotNow as reason:
-            if self._now() < fault.at + float(fault.params.get("wait_s", WAIT_S)):
-                self._later(LOOK_AGAIN_S, lambda: self._inflict(injector, fault))
-                return
-            self._skip(fault, reason)
-            return
         except Skipped as reason:
-            self._skip(fault, reason)
+            deadline = fault.at + float(fault.params.get("wait_s", WAIT_S))
+            if isinstance(reason, NotNow) and self._now() < deadline:
+                self._later(LOOK_AGAIN_S, lambda: self._inflict(injector, fault))
+            else:
+                self._skip(fault, reason)
             return
         self._pending.remove(fault)
         self._report.faults[fault.kind] += 1

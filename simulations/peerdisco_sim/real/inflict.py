@@ -13,7 +13,7 @@ from pathlib import Path
 
 from peerdisco.host.movers.pool import MODULE as MOVER
 from peerdisco_dht.blobs.blob_store import BLOBS, file_path
-from peerdisco_dht.blobs.identity import CHUNK_BYTES, Chunker
+from peerdisco_dht.blobs.identity import chunk_list_of
 from peerdisco_sim.real.abilities import Abilities
 from peerdisco_sim.real.cluster import RealCluster
 from peerdisco_sim.real.daemons import Daemon
@@ -173,10 +173,10 @@ class RealInjector:
         self._take_down(daemons, params, Daemon.cut_power)
 
     def _stop(self, daemons: list[Daemon], params: Params) -> None:
-        self._take_down(daemons, params, Daemon.terminate)
+        self._take_down(daemons, params, Daemon.stop)
 
     def _take_down(
-        self, daemons: list[Daemon], params: Params, how: Callable[[Daemon], None]
+        self, daemons: list[Daemon], params: Params, how: Callable[[Daemon], object]
     ) -> None:
         running = [daemon for daemon in daemons if daemon.is_running]
         if not running:
@@ -463,15 +463,8 @@ def is_good(disk: Path, blob: str) -> bool:
     The file must be at least `SETTLED_S` seconds old.
     """
     path = disk / file_path(blob)
-    chunker = Chunker()
     try:
-        if time.time() - path.stat().st_mtime < SETTLED_S:
-            return False
-        with path.open("rb") as file:
-            while piece := file.read(CHUNK_BYTES):
-                for _ in chunker.push(piece):
-                    pass
+        is_settled = time.time() - path.stat().st_mtime >= SETTLED_S
+        return is_settled and chunk_list_of(path.read_bytes()).id == blob
     except OSError:
         return False
-    chunker.finish()
-    return chunker.chunk_list().id == blob

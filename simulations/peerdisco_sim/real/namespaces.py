@@ -14,10 +14,12 @@ import os
 import signal
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable
+from concurrent.futures import Future
 from pathlib import Path
 
-from peerdisco_sim.real.shell import ToolFailed, attempt, call
+from peerdisco_sim.real.shell import ToolFailed, call
 
 SUBNET = "10.99.0"
 HOSTS_MAX = 250
@@ -38,7 +40,7 @@ class Host:
         self.address = f"{SUBNET}.{number}"
         self._switch = switch
         self._port = f"port{number}"
-        self._blocked: dict[str, int] = {}
+        self._blocked: Counter[str] = Counter()
         """The number of faults that block each address."""
         self._loss: dict[str, float] = {}
 
@@ -61,16 +63,12 @@ class Host:
 
     def block(self, sources: list[str]) -> None:
         """Drop all packets from these addresses."""
-        for source in sources:
-            self._blocked[source] = self._blocked.get(source, 0) + 1
+        self._blocked += Counter(sources)
         self._filter()
 
     def unblock(self, sources: list[str]) -> None:
         """Undo one call of `block` for these addresses."""
-        for source in sources:
-            left = self._blocked.pop(source, 0) - 1
-            if left > 0:
-                self._blocked[source] = left
+        self._blocked -= Counter(sources)
         self._filter()
 
     def lose(self, probability: float, source: str = "") -> None:
@@ -166,9 +164,9 @@ class Switch:
         for host in hosts:
             if (_DIRECTORY / host.namespace).exists():
                 host.kill_all()
-        names = [*(host.namespace for host in hosts), self._namespace]
-        there = [name for name in names if (_DIRECTORY / name).exists()]
-        attempt([("ip", "netns", "del", name) for name in there])
+        for name in (*(host.namespace for host in hosts), self._namespace):
+            with contextlib.suppress(ToolFailed):  # the namespace may never have been created
+                call("ip", "netns", "del", name)
 
 
 def run_inside[T](host: Host | None, function: Callable[[], T]) -> T:
@@ -179,23 +177,20 @@ def run_inside[T](host: Host | None, function: Callable[[], T]) -> T:
     """
     if host is None:
         return function()
-    results: list[T] = []
-    errors: list[BaseException] = []
+    outcome: Future[T] = Future()
 
     def body() -> None:
         try:
             with (_DIRECTORY / host.namespace).open("rb") as namespace:
                 os.setns(namespace, os.CLONE_NEWNET)  # This moves only the calling thread.
-            results.append(function())
+            outcome.set_result(function())
         except BaseException as error:
-            errors.append(error)
+            outcome.set_exception(error)
 
     thread = threading.Thread(target=body, name=f"in {host.namespace}", daemon=True)
     thread.start()
     thread.join()
-    if errors:
-        raise errors[0]
-    return results[0]
+    return outcome.result()
 
 
 def sweep() -> list[str]:

@@ -12,7 +12,8 @@ import struct
 import time
 from pathlib import Path
 
-from peerdisco_sim.real.shell import ToolFailed, attempt, call
+from peerdisco.host.storage.disk import sync_directory
+from peerdisco_sim.real.shell import ToolFailed, call
 
 _SHUTDOWN = 0x8004587D
 _NO_LOG_FLUSH = 2
@@ -45,7 +46,7 @@ class PowerDisk:
         call("mkfs.ext4", "-q", "-F", "-m", "0", str(self._image))
         self.mount()
         self.directory.mkdir()
-        _sync(self._point)
+        sync_directory(self._point)
 
     def mount(self) -> None:
         """Mount the file system, which replays its journal."""
@@ -110,16 +111,9 @@ class PowerDisk:
         try:
             self.unmount()
         except ToolFailed:
-            attempt([("umount", "--lazy", str(self._point))])
+            with contextlib.suppress(ToolFailed):
+                call("umount", "--lazy", str(self._point))
             self._mounted = False
         with contextlib.suppress(OSError):
             self._point.rmdir()
         self._image.unlink(missing_ok=True)
-
-
-def _sync(directory: Path) -> None:
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

@@ -2,7 +2,6 @@
 
 import shutil
 import subprocess
-from collections.abc import Sequence
 
 TOOL_TIMEOUT_S = 30.0
 
@@ -31,17 +30,6 @@ def call(*command: str, text: str = "") -> str:
         words = (process.stderr or process.stdout).strip().splitlines()[:1]
         raise ToolFailed(f"{' '.join(command)}: {words[0] if words else process.returncode}")
     return process.stdout
-
-
-def attempt(commands: Sequence[Sequence[str]]) -> list[str]:
-    """Run all commands, even if some fail, and return the errors of the failed ones."""
-    failures = []
-    for command in commands:
-        try:
-            call(*command)
-        except ToolFailed as failure:
-            failures.append(str(failure))
-    return failures
 
 
 _PATH = "/usr/sbin:/sbin:/usr/local/sbin:/usr/bin:/bin:/usr/local/bin"

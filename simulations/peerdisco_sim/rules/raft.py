@@ -13,6 +13,7 @@ events.
     R10 elections end: there is a leader, and it commits
 """
 
+from collections import defaultdict
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 
@@ -81,18 +82,12 @@ class RaftRules:
 
     def __init__(self, fail: Fail) -> None:
         self._fail = fail
-        self._groups: dict[str, _Group] = {}
+        self._groups: defaultdict[str, _Group] = defaultdict(_Group)
         self._seen: dict[tuple[str, str], tuple[int, int]] = {}
-        self.leaders = 0
-        """The number of leaders that were elected, for statistics."""
-        self.commits = 0
 
     def group(self, name: str) -> _Group:
         """Return the record of a group, created on first use."""
-        group = self._groups.get(name)
-        if group is None:
-            group = self._groups[name] = _Group()
-        return group
+        return self._groups[name]
 
     # -- members -----------------------------------------------------------------------------
 
@@ -183,7 +178,6 @@ class RaftRules:
         votes that overlap every quorum (R9).
         """
         known = self.group(group)
-        self.leaders += 1
         other = known.leaders.setdefault(term, node)
         if other != node:
             self._fail("R1 two leaders", f"{group}: {other} and {node} in term {term}", node)
@@ -229,10 +223,7 @@ class RaftRules:
         """
         entries = self.group(group).entries
         key = (index, item.term)
-        known = entries.get(key)
-        if known is None:
-            entries[key] = (item, previous_term)
-            return
+        known = entries.setdefault(key, (item, previous_term))
         if known[0] != item:
             detail = f"{group}: two entries {index} of term {item.term}"
             self._fail("R2 log matching", detail, node)
@@ -260,7 +251,6 @@ class RaftRules:
             self._fail("R4 gap", f"{group}: entry {index} follows {known.top}", node)
         known.top = index
         known.settled = max(known.settled, item.term)
-        self.commits += 1
         return True
 
     def committed(

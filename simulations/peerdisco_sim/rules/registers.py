@@ -19,8 +19,6 @@ class AcceptorRules:
         self._fail = fail
         self._promised: dict[tuple[str, str], Ballot] = {}
         self._epochs: dict[str, int] = {}
-        self.accepted = 0
-        """The number of Accept requests that acceptors have granted."""
 
     def asked(self, node: str, epoch: int) -> None:
         """Check that an acceptor does not go back to an older version of the storage layout.
@@ -49,7 +47,6 @@ class AcceptorRules:
 
         An Accept also promises the `upcoming` ballot.
         """
-        self.accepted += 1
         self._require(node, register, ballot, "accepted")
         self._require(node, register, max(ballot, upcoming), "promised")
 

@@ -25,8 +25,6 @@ class RateLimit:
         self._limit = per_second * WINDOW_S
         self._window: dict[str, int] = {}
         self._count: dict[str, float] = {}
-        self.peak = 0.0
-        """The highest rate seen in a whole window, per second."""
 
     def add(self, who: str, now: float, amount: float = 1.0) -> None:
         """Count `amount` events for the node `who`, and check them against the limit."""
@@ -35,7 +33,6 @@ class RateLimit:
             self._window[who], self._count[who] = window, 0.0
         before = self._count[who]
         self._count[who] = count = before + amount
-        self.peak = max(self.peak, count / WINDOW_S)
         if before <= self._limit < count:
             self._fail(self._rule, f"over {self._limit:.0f} within {WINDOW_S:.0f} s", who)
 

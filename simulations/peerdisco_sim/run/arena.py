@@ -122,9 +122,12 @@ class Arena:
         """Register a callback that receives the name and the `Node` whenever a daemon starts.
 
         The callback runs after the node is constructed and before it runs. Checkers register in
-        their `begin` method, and install their hooks in the callback.
+        their `begin` method, and install their hooks in the callback. For nodes that are already
+        ready, the callback runs at once.
         """
         self._observers.append(callback)
+        for name, node in self.nodes(self.cluster.names).items():
+            callback(name, node)
 
     def name_of(self, node_id: str) -> str:
         """Return the name of a node's machine, or a prefix of the node ID if it is unknown."""

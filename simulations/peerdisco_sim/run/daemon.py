@@ -35,12 +35,8 @@ DISK_ERRORS = (OSError, RaftError, StorageError)
 type Observer = Callable[[str, Node], None]
 
 
-def _ignore(name: str, node: Node) -> None:
-    """Do nothing. This is the default observer of nodes."""
-
-
-def _nothing(name: str, reason: str) -> None:
-    """Do nothing. This is the default callback for a process that exits."""
+def _ignore(*_: object) -> None:
+    """Do nothing. This is the default for the callbacks of `ReadyNodes`."""
 
 
 class ReadyNodes:
@@ -61,7 +57,7 @@ class ReadyNodes:
         self,
         observe: Observer = _ignore,
         note: Observer = _ignore,
-        ended: Callable[[str, str], None] = _nothing,
+        ended: Callable[[str, str], None] = _ignore,
     ) -> None:
         self.nodes: dict[str, Node] = {}
         self.names: dict[str, str] = {}

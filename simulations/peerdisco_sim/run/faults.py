@@ -9,6 +9,7 @@ effect, such as killing a dead process. `injector.py` decides when a fault is ap
 import dataclasses
 import errno
 import functools
+import itertools
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -85,10 +86,11 @@ def _cut_power(injector: Injector, names: list[str], params: Params) -> None:
 def _crash_at_step(injector: Injector, names: list[str], params: Params) -> None:
     """Kill the process or cut the power after a given number of further disk operations."""
     end = injector.cluster.cut_power if params["power"] else injector.cluster.kill
-    for name in _running(injector, names):
+    for name in select_running(injector, names):
         disk = disk_of(injector.cluster.node(name))
         crash = functools.partial(_end_if_up, injector, name, end, float(params["back_s"]))
-        disk.before_step = _Countdown(disk, int(params["steps"]), lambda c=crash: injector.soon(c))  # type: ignore[misc]  # mypy does not infer defaults of lambdas
+        # The crash happens after the code that began the operation has returned.
+        _call_at_step(disk, int(params["steps"]), functools.partial(injector.soon, crash))
 
 
 def _end_if_up(injector: Injector, name: str, end: Callable[[str], None], back_s: float) -> None:
@@ -97,34 +99,28 @@ def _end_if_up(injector: Injector, name: str, end: Callable[[str], None], back_s
         injector.take_down([name], end, back_s)
 
 
-class _Countdown:
-    """Counts a machine's disk operations, and crashes the machine at a chosen one.
+def _call_at_step(disk: SimDisk, number: int, callback: Callable[[], None]) -> None:
+    """Call `callback` once, when the disk begins its operation `number`, counted from now."""
+    steps = itertools.count(1)
 
-    The crash happens after the code that began the operation has returned.
-    """
+    def before_step(_operation: str, _path: str) -> None:
+        if next(steps) == number:
+            disk.before_step = None
+            callback()
 
-    def __init__(self, disk: SimDisk, steps: int, end: Callable[[], None]) -> None:
-        self._disk = disk
-        self._left = steps
-        self._end = end
-
-    def __call__(self, _operation: str, _path: str) -> None:
-        self._left -= 1
-        if self._left == 0:
-            self._disk.before_step = None
-            self._end()
+    disk.before_step = before_step
 
 
 def _stop(injector: Injector, names: list[str], params: Params) -> None:
     """Stop the daemons as SIGTERM does, so that they leave the cluster and exit."""
-    for name in _running(injector, names):
+    for name in select_running(injector, names):
         injector.hold(name, float(params["back_s"]))
         injector.cluster.node(name).stop()
 
 
 def _pause(injector: Injector, names: list[str], params: Params) -> Undo:
     """Freeze the processes, like SIGSTOP, a long garbage collection or a VM migration."""
-    nodes = [injector.cluster.node(name) for name in _running(injector, names)]
+    nodes = [injector.cluster.node(name) for name in select_running(injector, names)]
     for node in nodes:
         node.pause(float(params["for_s"]))
     loops = [node.loop for node in nodes]
@@ -138,7 +134,7 @@ def _pause(injector: Injector, names: list[str], params: Params) -> Undo:
 
 
 def _slow(injector: Injector, names: list[str], params: Params) -> Undo:
-    nodes = [injector.cluster.node(name) for name in _running(injector, names)]
+    nodes = [injector.cluster.node(name) for name in select_running(injector, names)]
     for node in nodes:
         node.slow_down(float(params["step_s"]))
 
@@ -163,10 +159,8 @@ def _reclaim(injector: Injector, _: list[str], params: Params) -> None:
 
     New machines later take over their names.
     """
-    place = injector.arena.place
-    for name in _running(
-        injector, [machine for machine in injector.cluster.names if place(machine).ephemeral]
-    ):
+    ephemeral = [name for name in injector.cluster.names if injector.arena.place(name).ephemeral]
+    for name in select_running(injector, ephemeral):
         injector.take_down([name], injector.cluster.cut_power, float(params["back_s"]))
         injector.cluster.node(name).devices.clear()
 
@@ -439,20 +433,13 @@ def _worker_kill(injector: Injector, names: list[str], _: Params) -> None:
     raise NothingToDo
 
 
-def _worker_crash(injector: Injector, names: list[str], params: Params) -> Undo:
-    return _workers(injector, names, {"crash": float(params["chance"])})
-
-
-def _worker_hang(injector: Injector, names: list[str], params: Params) -> Undo:
-    return _workers(injector, names, {"hang": float(params["chance"])})
+def _worker_chance(what: str, injector: Injector, names: list[str], params: Params) -> Undo:
+    """Set the probability `what` of `WorkerFaults`."""
+    return _workers(injector, names, {what: float(params["chance"])})
 
 
 def _worker_leak(injector: Injector, names: list[str], params: Params) -> Undo:
     return _workers(injector, names, {"leak": 1 / max(1, int(params["responses"]))})
-
-
-def _worker_lie(injector: Injector, names: list[str], params: Params) -> Undo:
-    return _workers(injector, names, {"lie": float(params["chance"])})
 
 
 def _worker_slow(injector: Injector, names: list[str], params: Params) -> Undo:
@@ -585,10 +572,16 @@ FAULTS: Mapping[str, FaultKind] = {
     ),
     "worker_kill": FaultKind("a worker is killed", _worker_kill),
     "worker_crash": FaultKind(
-        "workers crash", _worker_crash, {"for_s": 4.0, "chance": 0.2}, keeps=True
+        "workers crash",
+        functools.partial(_worker_chance, "crash"),
+        {"for_s": 4.0, "chance": 0.2},
+        keeps=True,
     ),
     "worker_hang": FaultKind(
-        "workers hang", _worker_hang, {"for_s": 4.0, "chance": 0.1}, keeps=True
+        "workers hang",
+        functools.partial(_worker_chance, "hang"),
+        {"for_s": 4.0, "chance": 0.1},
+        keeps=True,
     ),
     "worker_leak": FaultKind(
         "workers leak memory until the kernel kills them",
@@ -598,7 +591,7 @@ FAULTS: Mapping[str, FaultKind] = {
     ),
     "worker_lie": FaultKind(
         "workers claim progress that they have not made",
-        _worker_lie,
+        functools.partial(_worker_chance, "lie"),
         {"for_s": 6.0, "chance": 0.5},
         keeps=True,
     ),
@@ -612,7 +605,8 @@ FAULTS: Mapping[str, FaultKind] = {
 # -- helpers --------------------------------------------------------------------------------
 
 
-def _running(injector: Injector, names: list[str]) -> list[str]:
+def select_running(injector: Injector, names: list[str]) -> list[str]:
+    """Return the named machines whose process is running. Raises NothingToDo if there is none."""
     running = [name for name in names if injector.cluster.node(name).is_running]
     if not running:
         raise NothingToDo

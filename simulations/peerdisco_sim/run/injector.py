@@ -11,11 +11,9 @@ import functools
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
-import msgspec
-
 from peerdisco_sim.network.network import Conditions
 from peerdisco_sim.run.arena import Arena
-from peerdisco_sim.run.faults import FAULTS, NothingToDo, Undo
+from peerdisco_sim.run.faults import FAULTS, NothingToDo, Undo, select_running
 from peerdisco_sim.run.schedule import BadSchedule, Fault, Value, check_params
 from peerdisco_sim.run.stored import blobs_in_files, is_last_copy
 from peerdisco_sim.run.targets import TargetResolver, Terms, check_target
@@ -41,7 +39,7 @@ class ActiveFault:
 
     fault: Fault
     names: list[str]
-    undo: Undo | None
+    undo: Undo
 
 
 class Injector:
@@ -50,7 +48,6 @@ class Injector:
     Attributes:
         fired: The number of injected faults, by kind.
         missed: The number of faults that had no target, had no effect, or were due too late.
-        fired_faults: The injected faults, with their actual times and the names of their victims.
         normal_conditions: The conditions of the network between faults.
         gone: Machines that were lost permanently.
         draws: The random stream of the fault that is being injected.
@@ -63,14 +60,12 @@ class Injector:
         self.cluster = arena.cluster
         self.fired: collections.Counter[str] = collections.Counter()
         self.missed: collections.Counter[str] = collections.Counter()
-        self.fired_faults: list[Fault] = []
         self.normal_conditions = normal_conditions
         self.disks_lost: list[str] = []
         self.gone: list[str] = []
         self.healings = 0
         self.nodes_max = arena.schedule.nodes + JOINS_MAX
         self.draws = self.world.stream("faults")
-        self._began = 0.0
         self._is_over = False
         self._active: list[ActiveFault] = []
         self._held: dict[str, int] = {}
@@ -81,7 +76,6 @@ class Injector:
 
     def begin(self, faults: Sequence[Fault]) -> None:
         """Schedule all faults, with times relative to now."""
-        self._began = self.world.now
         equals: collections.Counter[tuple[object, ...]] = collections.Counter()
         for fault in faults:
             check_fault(fault)
@@ -128,21 +122,18 @@ class Injector:
         self.fired[fault.kind] += 1
         self.missed[fault.kind] -= 1
         named = ",".join(names)
-        self.fired_faults.append(
-            msgspec.structs.replace(fault, at=round(self.world.now - self._began, 6), target=named)
-        )
         how = " ".join(f"{key}={value}" for key, value in params.items() if key not in _COMMON)
         detail = f"{fault.kind} {named or 'network'} {how}".strip()
         data = {**params, "kind": fault.kind, "target": fault.target, "nodes": named}
         node = names[0] if len(names) == 1 else ""
         self.arena.recorder.note("fault", detail, node, **data)
-        active = ActiveFault(fault, names, undo)
         if undo is not None:
+            active = ActiveFault(fault, names, undo)
             self._active.append(active)
             self.later(float(params.get("for_s", 0.0)), lambda: self._end(active))
 
     def _end(self, active: ActiveFault) -> None:
-        if active in self._active and active.undo is not None:
+        if active in self._active:
             self._active.remove(active)
             active.undo()
             named = ",".join(active.names)
@@ -165,10 +156,7 @@ class Injector:
 
         Raises NothingToDo when none of them runs.
         """
-        running = [name for name in names if self.cluster.node(name).is_running]
-        if not running:
-            raise NothingToDo
-        for name in running:
+        for name in select_running(self, names):
             self.arena.recorder.note("down", "by a fault", name)
             end(name)
             self.hold(name, back_s)
@@ -241,8 +229,7 @@ class Injector:
         if not names:
             return tuple(self.cluster.names)
         victim = draws.choice(broken or names)
-        names = self.cluster.names
-        return tuple(name for name in names if name != victim)
+        return tuple(name for name in self.cluster.names if name != victim)
 
     def _has_a_last_copy(self, name: str) -> bool:
         blobs = blobs_in_files(self.cluster, name)

@@ -19,7 +19,6 @@ from peerdisco_dht.layout.cache import LAYOUT_ROW
 from peerdisco_dht.layout.layout import Layout, decode_layout
 from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.world.cluster import Cluster
-from peerdisco_sim.world.disk import SimDisk
 from peerdisco_sim.world.filesystem import Inode
 from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.node import SimNode
@@ -45,17 +44,12 @@ def blob_rows(machine: SimNode) -> list[tuple[str, BlobRow]]:
 
 def durable_copy(machine: SimNode, blob: str) -> bytes | None:
     """Return the blob's bytes as the machine would find them after a power cut, or None."""
-    store = index_of(machine)
-    data = None if store is None else store.get(ROWS + blob.encode())
-    if store is None or data is None:
+    row = _row(machine, blob)
+    if row is None or row.where is Where.NOWHERE:
         return None
-    where = decode(data, BlobRow).where
-    if where is Where.INLINE:
-        return store.get(INLINE + blob.encode())
-    disk = machine.devices.get("disk")
-    if where is Where.NOWHERE or not isinstance(disk, SimDisk):
-        return None
-    inode = disk.files._durable.find(file_path(blob))
+    if row.where is Where.INLINE:
+        return _read_index(machine, INLINE + blob.encode())
+    inode = disk_of(machine).files._durable.find(file_path(blob))
     return bytes(inode.durable) if isinstance(inode, Inode) else None
 
 
@@ -86,22 +80,24 @@ def lacks_claim(machine: SimNode, blob: str, owner: str) -> bool:
 
 
 def _row(machine: SimNode, blob: str) -> BlobRow | None:
-    store = index_of(machine)
-    data = None if store is None else store.get(ROWS + blob.encode())
+    data = _read_index(machine, ROWS + blob.encode())
     return None if data is None else decode(data, BlobRow)
+
+
+def _read_index(machine: SimNode, key: bytes) -> bytes | None:
+    store = index_of(machine)
+    return None if store is None else store.get(key)
 
 
 def layout_of(machine: SimNode) -> Layout:
     """Return the storage layout that is saved on the machine's disk."""
-    store = index_of(machine)
-    row = None if store is None else store.get(LAYOUT_ROW)
+    row = _read_index(machine, LAYOUT_ROW)
     return Layout() if row is None else decode_layout(row)
 
 
 def newest_generation(machine: SimNode) -> int:
     """Return the number of the newest garbage collection that has begun on the machine."""
-    store = index_of(machine)
-    row = None if store is None else store.get(GENERATION_ROW)
+    row = _read_index(machine, GENERATION_ROW)
     return 0 if row is None else int(row)
 
 

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from peerdisco.node.assembly import Node
     from peerdisco.node.coordination.state.state import JobState
     from peerdisco.spec.messages.task_messages import Assignment
+    from peerdisco_election import Group
     from peerdisco_sim.run.arena import Arena
 
 JOB_PREFIX = "job/"
@@ -61,8 +62,8 @@ class TargetResolver:
         """
         terms: Terms = {}
         for _, node in self._nodes():
-            for group in self._list_led_groups(node, ""):
-                terms[group] = max(terms.get(group, 0), node.groups.get(group).term)  # type: ignore[union-attr]  # it is there
+            for group in _list_led_groups(node):
+                terms[group.name] = max(terms.get(group.name, 0), group.term)
         return terms
 
     def find(self, target: str, armed: Terms) -> list[str]:
@@ -117,7 +118,7 @@ class TargetResolver:
         elif argument == "archiving":
             jobs = [job for job, state in self._collect_states().items() if state.ended]
         led = (
-            (name, self._list_led_groups(node, JOB_PREFIX + job))
+            (name, _list_led_groups(node, JOB_PREFIX + job))
             for name, node in self._nodes()
             for job in jobs
         )
@@ -130,18 +131,16 @@ class TargetResolver:
         """
         prefix = LAYOUT_GROUP if argument == LAYOUT_GROUP else ""
         return self._pick_one(
-            [name for name, node in self._nodes() if self._list_led_groups(node, prefix)]
+            [name for name, node in self._nodes() if _list_led_groups(node, prefix)]
         )
 
     def follower(self, _: str) -> list[str]:
         """Select a node that is a member of a job's Raft group but not its leader."""
-        followers = []
-        for name, node in self._nodes():
-            groups = [
-                node.groups.get(job) for job in node.groups.names() if job.startswith(JOB_PREFIX)
-            ]
-            if any(group is not None and not group.is_leader for group in groups):
-                followers.append(name)
+        followers = [
+            name
+            for name, node in self._nodes()
+            if any(not group.is_leader for group in _list_groups(node, JOB_PREFIX))
+        ]
         return self._pick_one(followers)
 
     def worker(self, _: str) -> list[str]:
@@ -213,28 +212,15 @@ class TargetResolver:
         ]
 
     def _newly_elected(self, armed: Terms) -> list[str]:
-        leaders = []
-        for name, node in self._nodes():
-            for job in self._list_led_groups(node, ""):
-                group = node.groups.get(job)
-                if group is not None and group.term > armed.get(job, 0):
-                    leaders.append(name)
-                    break
+        leaders = [
+            name
+            for name, node in self._nodes()
+            if any(group.term > armed.get(group.name, 0) for group in _list_led_groups(node))
+        ]
         return self._pick_one(leaders)
 
     def _nodes(self) -> list[tuple[str, Node]]:
         return list(self._arena.nodes(self._arena.cluster.names).items())
-
-    @staticmethod
-    def _list_led_groups(node: Node, prefix: str) -> list[str]:
-        groups = node.groups
-        return [
-            name
-            for name in groups.names()
-            if name.startswith(prefix)
-            and (group := groups.get(name)) is not None
-            and group.is_leader
-        ]
 
     def _pick_one(self, names: list[str]) -> list[str]:
         return [self.draws.choice(names)] if names else []
@@ -242,6 +228,16 @@ class TargetResolver:
     def _sample(self, names: list[str], number: int) -> list[str]:
         chosen = self.draws.sample(names, min(number, len(names)))
         return [name for name in names if name in chosen]
+
+
+def _list_groups(node: Node, prefix: str) -> list[Group]:
+    """List the node's open Raft groups whose names begin with `prefix`."""
+    groups = (node.groups.get(name) for name in node.groups.names() if name.startswith(prefix))
+    return [group for group in groups if group is not None]
+
+
+def _list_led_groups(node: Node, prefix: str = "") -> list[Group]:
+    return [group for group in _list_groups(node, prefix) if group.is_leader]
 
 
 SELECTORS: Mapping[str, Callable[[TargetResolver, str], list[str]]] = {

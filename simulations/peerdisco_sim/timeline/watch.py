@@ -111,10 +111,10 @@ class Sampler:
             self._sent(name, self._host(address[0]), _datagram(channel, payload), len(payload))
 
         def frame(peer: str, data: bytes) -> None:
-            self._sent(name, self._name(peer), _frame(data), len(data))
+            self._sent(name, self._arena.name_of(peer), _frame(data), len(data))
 
         def call(peer: str, method: str, body: bytes, *_: Any, **__: Any) -> None:
-            self._sent(name, self._name(peer), method, len(body))
+            self._sent(name, self._arena.name_of(peer), method, len(body))
 
         before(node.reachability._datagrams, "send", datagram)
         before(node.peers.links, "send", frame)
@@ -124,9 +124,6 @@ class Sampler:
     def _sent(self, source: str, target: str, what: str, size: int) -> None:
         if source != target and not self._arena.world.failures:
             self.sent.append(SentMessage(self._arena.world.now, source, target, what, size))
-
-    def _name(self, node_id: str) -> str:
-        return self._arena.name_of(node_id)
 
     def _host(self, ip: str) -> str:
         host = self._arena.world.network.hosts.get(ip)

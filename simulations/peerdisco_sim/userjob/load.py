@@ -7,6 +7,7 @@ because the simulated world cannot read this machine's files.
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from io import BytesIO
 from pathlib import Path
 from typing import Any
 
@@ -108,11 +109,8 @@ def _arguments(source: Source) -> dict[str, Any]:
 
 
 def _pieces(inputs: Sequence[Input], nodes: int, *, splits: bool) -> list[Piece]:
-    files: list[tuple[str, bytes] | Piece] = []
-    for entry in inputs:
-        first = entry if isinstance(entry, str | Path) else next(iter(entry), "")
-        files.append(_read(first))
-    total = sum(len(file[1]) for file in files if not isinstance(file, Piece))
+    files = [_read(entry) for entry in inputs]
+    total = sum(len(file.data) for file in files if not file.is_raw)
     if total > INPUT_BYTES_MAX:
         raise BadInput(
             f"the input has {total >> 20} MiB; a simulation keeps every copy in memory and takes "
@@ -121,22 +119,21 @@ def _pieces(inputs: Sequence[Input], nodes: int, *, splits: bool) -> list[Piece]
     size = max(PIECE_BYTES_MIN, total // (PIECES_PER_NODE * nodes))
     pieces: list[Piece] = []
     for file in files:
-        if isinstance(file, Piece):
-            pieces.append(file)
-        elif splits:
-            pieces += [Piece(file[0], part) for part in _cut(file[1], size)]
+        if splits and not file.is_raw:
+            pieces += [Piece(file.name, part) for part in _cut(file.data, size)]
         else:
-            pieces.append(Piece(*file))
+            pieces.append(file)
     return pieces
 
 
-def _read(entry: str | Path) -> tuple[str, bytes] | Piece:
-    text = str(entry)
+def _read(entry: Input) -> Piece:
+    """Read a whole input, or the first of its replicas."""
+    text = str(entry if isinstance(entry, str | Path) else next(iter(entry), ""))
     if text.startswith(RAW):
         return Piece(text, text.encode(), is_raw=True)
     path = Path(text.removeprefix(FILE))
     try:
-        return path.name, path.read_bytes()
+        return Piece(path.name, path.read_bytes())
     except OSError as error:
         raise BadInput(
             f"the input {text!r} cannot be read here: {error.strerror}. A simulated cluster can "
@@ -146,12 +143,8 @@ def _read(entry: str | Path) -> tuple[str, bytes] | Piece:
 
 def _cut(data: bytes, size: int) -> list[bytes]:
     """Split data at line ends into parts of at least `size` bytes, except for the last."""
+    file = BytesIO(data)
     parts = []
-    start = 0
-    while start < len(data):
-        end = data.find(b"\n", min(start + size, len(data)) - 1) + 1
-        if end == 0:
-            end = len(data)
-        parts.append(data[start:end])
-        start = end
+    while part := file.read(size - 1) + file.readline():
+        parts.append(part)
     return parts

@@ -105,16 +105,13 @@ def run_alone(program: Program, warn: Callable[[str], None] = lambda _: None) ->
         numbers = itertools.count(1)
         try:
             runner.sample(inputs)
+            for index, stage in enumerate(program.plan.stages):
+                groups = _group_inputs(stage.grouping, inputs)
+                inputs = []
+                for label, group in groups:
+                    inputs += runner.run(index, next(numbers), label, group)
         except (Exception, SystemExit) as error:
             raise JobError(program.name, _describe(error)) from None
-        for index, stage in enumerate(program.plan.stages):
-            groups = _group_inputs(stage.grouping, inputs)
-            inputs = []
-            for label, group in groups:
-                try:
-                    inputs += runner.run(index, next(numbers), label, group)
-                except (Exception, SystemExit) as error:
-                    raise JobError(program.name, _describe(error)) from None
         return count_records(record for output in inputs for record in _records(output))
 
 

@@ -136,10 +136,10 @@ def try_job(
     """
     warnings: dict[str, None] = {}
     expected = run_alone(program, warnings.setdefault)
-    make = functools.partial(UserJob, program, expected)
-    runs = [_run(_build_quiet_schedule(nodes), "no faults", replay(QUIET_SEED), make)]
+    work = {NAME: functools.partial(UserJob, program, expected)}
+    runs = [Run(_build_quiet_schedule(nodes), "no faults", replay(QUIET_SEED), work)]
     runs += [
-        _run(_draw_faulty_schedule(seed, nodes, duration_s), f"seed {seed}", replay(seed), make)
+        Run(_draw_faulty_schedule(seed, nodes, duration_s), f"seed {seed}", replay(seed), work)
         for seed in seeds
     ]
     results: dict[str, Result] = {}
@@ -148,10 +148,6 @@ def try_job(
         show(result)
     ordered = [results[run.label] for run in runs]
     return Trial(expected.total(), ordered[0], ordered[1:], tuple(warnings))
-
-
-def _run(schedule: Schedule, label: str, replay: str, make: Callable[..., UserJob]) -> Run:
-    return Run(schedule, label, replay, {NAME: make})
 
 
 def _build_quiet_schedule(nodes: int) -> Schedule:

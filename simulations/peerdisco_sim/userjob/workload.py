@@ -62,8 +62,6 @@ class UserJob:
 
     async def run(self, arena: Arena) -> None:
         """Repeatedly submit the job, wait for it to finish and compare its results."""
-        for name, node in arena.nodes(arena.up).items():
-            self._watch(name, node)
         arena.observe(self._watch)
         loop = asyncio.get_running_loop()
         assert isinstance(loop, NodeLoop)

@@ -157,11 +157,8 @@ def speak_next_version(world: World, upgraded: Mapping[str, None]) -> Callable[[
             _grow(value, plain)
         return plain
 
-    def restore() -> None:
-        setattr(msgspec, "to_builtins", original)  # noqa: B010 - it is typed as a constant
-
     setattr(msgspec, "to_builtins", to_builtins)  # noqa: B010 - it is typed as a constant
-    return restore
+    return lambda: setattr(msgspec, "to_builtins", original)
 
 
 def _grow(value: object, plain: Any) -> None:

@@ -35,16 +35,16 @@ class LibrariesWork(Work):
 
     async def _run_jobs(self, user: int) -> None:
         draws, client = self.draws(user), self.client()
-        for number in range(self.number("jobs_max")):
+
+        async def run_job(number: int) -> None:
             program = self._program(draws)
             finished = await JobRunner(self, client).run(f"libraries-{user}-{number}", program)
             if finished is not None:
                 warnings = [text for text in finished.view.warnings if OTHER_VERSIONS in text]
                 if len(warnings) != (program.environment is None):
                     self.wrong("J1 not one warning", f"{finished.view.name}: {warnings}")
-            await self.pause(draws, self.seconds("pause_s"))
-            if self.stopping:
-                return
+
+        await self.in_turn(draws, run_job)
 
     def _program(self, draws: Stream) -> SampleProgram:
         where = ALL if draws.random() < 0.2 else draws.choice(self.arena.cluster.names)

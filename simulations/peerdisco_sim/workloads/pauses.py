@@ -29,8 +29,6 @@ class PausedWork(BatchWork):
         """When each paused node was asked to pause."""
 
     async def work(self) -> None:
-        for name, node in self.arena.nodes(self.arena.up).items():
-            self._observe(name, node)
         self.arena.observe(self._observe)
         async with asyncio.TaskGroup() as group:
             group.create_task(self._operate())

@@ -132,8 +132,6 @@ def observe_runs(arena: Arena, note: Callable[[JobState], None]) -> None:
         taps.before(node.groups, "_admit", admitted)
 
     arena.observe(observe)
-    for name, node in arena.nodes(arena.up).items():
-        observe(name, node)
 
 
 async def add_schedule(

@@ -131,13 +131,11 @@ class _TagClient:
         body = AppendBody(urls=entries_of(values), session=session, sequence=sequence)
         try:
             view = await self._send("POST", name, body, repeatable=True)
-        except Unavailable:
-            pass  # the outcome stays unknown: an earlier attempt may have been applied
         except Refused as error:
             if error.status != 409:  # 409: a retry too late to be recognised
                 self._work.wrong("B5 append refused", f"{name}: {error}")
         except ClientError:
-            pass
+            pass  # the outcome stays unknown: an earlier attempt may have been applied
         else:
             self._work.marks["tag.big"] += count > TAIL_MAX
             history.appends[place] = Append(call, self._work.now, values, self._name)

@@ -14,15 +14,13 @@ import math
 import os
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from peerdisco.machine import Space
 from peerdisco.spec.disk_space import reserve_of
 from peerdisco_common.background import try_set_exception, try_set_result
 from peerdisco_sim.world.filesystem import FileSystem, Inode, check_path
-
-if TYPE_CHECKING:
-    from peerdisco_sim.world.node import SimNode
+from peerdisco_sim.world.node import Device, SimNode
 
 type Step = tuple[str, str, int]
 """One primitive step of a disk: its operation, its path and its size in bytes."""
@@ -70,15 +68,14 @@ class DiskFaults:
     slowness: float = 1.0
 
 
-class SimDisk:
-    """The `peerdisco.machine.Disk` of a simulated node."""
+class SimDisk(Device):
+    """The `peerdisco.machine.Disk` of a simulated node. Its page cache outlives the process."""
 
     def __init__(self, node: SimNode, capacity_bytes: int = CAPACITY_BYTES) -> None:
         self.world = node.world
         self.faults = DiskFaults()
         self.before_step: Callable[[str, str], None] | None = None
         """Called with the step (`write`, `sync`, `rename`, ...) and the path before each step."""
-        self.steps = 0
         self.errors = 0
         """The number of errors that the disk has returned."""
         self.failed_at = -math.inf
@@ -196,7 +193,6 @@ class SimDisk:
 
     def _begin(self, call: _Call, step: Step) -> None:
         call.step = operation, path, size = step
-        self.steps += 1
         if self.before_step is not None:
             self.before_step(operation, path)
         # Use a world event: a timer of the process's loop would take two dispatches.
@@ -267,9 +263,6 @@ class SimDisk:
     def corrupt(self, path: str) -> None:
         """Flip one bit of a file, silently."""
         self.files.corrupt(path)
-
-    def process_died(self) -> None:
-        """Do nothing: the page cache outlives the process."""
 
     def power_failed(self) -> None:
         """Lose or tear the writes that were not synced."""

@@ -198,11 +198,11 @@ class FileSystem:
             _fail(errno.ENOSPC, "")
 
     def rename(self, source: str, target: str) -> None:
+        if self._tree.find(source) is None:
+            _fail(errno.ENOENT, source)
         if source == target:
-            self._require(source)
             return
         replaced = self.file(target)
-        self._require(source)
         self._change(lambda tree: tree.rename(source, target))
         if replaced is not None:
             self._used_bytes -= len(replaced.data)
@@ -267,10 +267,6 @@ class FileSystem:
         inode.corrupt(self._draws)
         if isinstance(older, Inode) and older is not inode:
             older.corrupt(self._draws)
-
-    def _require(self, path: str) -> None:
-        if self._tree.find(path) is None:
-            _fail(errno.ENOENT, path)
 
     def _change(self, change: Change) -> None:
         change(self._tree)

@@ -50,7 +50,6 @@ class NodeLoop(base_events.BaseEventLoop):
         self.busy_until = 0.0
         self.cost_s = 0.0
         self.held: collections.deque[asyncio.Handle] = collections.deque()
-        self.signal_handlers: dict[int, tuple[Callable[..., object], tuple[Any, ...]]] = {}
         self.generator_hooks = (self._asyncgen_firstiter_hook, self._asyncgen_finalizer_hook)  # type: ignore[attr-defined]  # private to asyncio
         self._executor_delays = node.stream("executor")
 
@@ -93,18 +92,6 @@ class NodeLoop(base_events.BaseEventLoop):
         self.world.push_timer(max(at, now), timer)
         timer._scheduled = True  # type: ignore[attr-defined]  # private to asyncio
         return timer
-
-    def call_later(  # type: ignore[override]  # typeshed's variadic signature
-        self,
-        delay: float,
-        callback: Callable[..., object],
-        *args: Any,
-        context: contextvars.Context | None = None,
-    ) -> asyncio.TimerHandle:
-        """Schedule a callback after `delay` seconds on this node's clock."""
-        if delay is None:
-            raise TypeError("delay must not be None")
-        return self.call_at(self.time() + delay, callback, *args, context=context)
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
         if handle._scheduled:  # type: ignore[attr-defined]  # private to asyncio
@@ -205,15 +192,6 @@ class NodeLoop(base_events.BaseEventLoop):
         """Record an unhandled exception as a failure of the run."""
         if not self.dead:
             self.world.fail("unhandled exception", describe(context), self.node.name)
-
-    def add_signal_handler(  # type: ignore[override]  # typeshed's variadic signature
-        self, sig: int, callback: Callable[..., object], *args: Any
-    ) -> None:
-        """Register a signal handler, which `SimNode.signal` calls."""
-        self.signal_handlers[sig] = (callback, args)
-
-    def remove_signal_handler(self, sig: int) -> bool:
-        return self.signal_handlers.pop(sig, None) is not None
 
     def __del__(self) -> None:
         """Suppress asyncio's warning about unclosed loops, as this loop has no file descriptors."""
@@ -351,7 +329,8 @@ _NOT_SIMULATED = (
     "sock_recv sock_recv_into sock_recvfrom sock_recvfrom_into "
     "sock_sendall sock_sendto sock_accept sock_sendfile "
     "subprocess_exec subprocess_shell connect_read_pipe connect_write_pipe "
-    "create_unix_connection create_unix_server connect_accepted_socket"
+    "create_unix_connection create_unix_server connect_accepted_socket "
+    "add_signal_handler remove_signal_handler"
 )
 for _name in _NOT_SIMULATED.split():
     setattr(NodeLoop, _name, _escape)

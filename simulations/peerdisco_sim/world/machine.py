@@ -33,10 +33,7 @@ def sim_machine(
     virtual time that code takes.
     """
     disk = disk_of(node)
-    if "processes" not in node.devices:
-        node.devices["processes"] = SimProcesses(node, disk, service, costs)
-    processes = node.devices["processes"]
-    assert isinstance(processes, SimProcesses)
+    processes = node.device("processes", lambda: SimProcesses(node, disk, service, costs))
     processes.memory_bytes = memory_bytes
     entropy = node.stream("entropy")
     installation = SimInstallation(node, processes)
@@ -60,11 +57,7 @@ def sim_machine(
 
 def disk_of(node: SimNode) -> SimDisk:
     """Return the node's disk, creating it on first use."""
-    if "disk" not in node.devices:
-        node.devices["disk"] = SimDisk(node)
-    disk = node.devices["disk"]
-    assert isinstance(disk, SimDisk)
-    return disk
+    return node.device("disk", lambda: SimDisk(node))
 
 
 def mover_faults_of(node: SimNode) -> MoverFaults:
@@ -72,18 +65,10 @@ def mover_faults_of(node: SimNode) -> MoverFaults:
 
     They are created on first use.
     """
-    if "movers" not in node.devices:
-        node.devices["movers"] = MoverFaults(node.world.stream(node.name, "movers").random)
-    faults = node.devices["movers"]
-    assert isinstance(faults, MoverFaults)
-    return faults
+    return node.device("movers", lambda: MoverFaults(node.world.stream(node.name, "movers").random))
 
 
 def open_store(node: SimNode, name: str) -> MetadataStore:
     """Open the node's metadata store with the given name, creating it on first use."""
     key = RESTORED_LOG if name == "log" and RESTORED_LOG in node.devices else f"store {name}"
-    if key not in node.devices:
-        node.devices[key] = StoreFile(node, disk_of(node), name)
-    file = node.devices[key]
-    assert isinstance(file, StoreFile)
-    return file.open()
+    return node.device(key, lambda: StoreFile(node, disk_of(node), name)).open()

@@ -17,12 +17,13 @@ from peerdisco.machine import Disk, FileWriter, NoMovers, PeerPort
 from peerdisco.node.runner.spool import read_file
 from peerdisco.spec.shuffle.moves import PIECE_BYTES, FileRange, MoversConfig, check_served
 from peerdisco_common.codec import decode, encode
+from peerdisco_sim.world.node import Device
 
 READ = "movers/read"
 
 
 @dataclass(slots=True)
-class MoverFaults:
+class MoverFaults(Device):
     """The probabilities of faults in a machine's data transfer processes (movers).
 
     This is a `Device`, so it survives restarts.
@@ -36,12 +37,6 @@ class MoverFaults:
     crash: float = 0.0
     hang: float = 0.0
     marks: Counter[str] = field(default_factory=Counter)
-
-    def process_died(self) -> None:
-        pass
-
-    def power_failed(self) -> None:
-        pass
 
 
 class SimMovers(NoMovers):

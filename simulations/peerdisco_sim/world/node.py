@@ -11,7 +11,7 @@ ends: dropping them would run `finally` blocks, which no crash ever does.
 import asyncio
 import contextvars
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, cast
 
 from peerdisco_sim.network.addresses import node_ip
 from peerdisco_sim.network.sockets import Ports
@@ -26,10 +26,11 @@ if TYPE_CHECKING:
 _UPTIME_S_MAX = 1_000_000.0
 
 
-class Device(Protocol):
+class Device:
     """A part of a simulated machine that survives the end of its process, such as a disk.
 
-    Metadata stores and the process table are devices too.
+    Metadata stores and the process table are devices too. A power cut calls both methods, which do
+    nothing by default.
     """
 
     def process_died(self) -> None:
@@ -83,6 +84,12 @@ class SimNode:
         """Whether a process is running on this machine."""
         return self.loop is not None and not self.loop.dead
 
+    def device[T: Device](self, name: str, create: Callable[[], T]) -> T:
+        """Return the device with this name, calling `create` on first use."""
+        if name not in self.devices:
+            self.devices[name] = create()
+        return cast("T", self.devices[name])
+
     # -- clocks and randomness ---------------------------------------------------------------
 
     def monotonic(self) -> float:
@@ -97,13 +104,9 @@ class SimNode:
 
         Its seed is derived from `seed/node/boot/name`, and it is cached until the next boot.
         """
-        key = f"{self.boot_number}/{name}"
-        draws = self._streams_of_boot.get(key)
-        if draws is None:
-            draws = self._streams_of_boot[key] = self.world.stream(
-                self.name, self.boot_number, name
-            )
-        return draws
+        if name not in self._streams_of_boot:
+            self._streams_of_boot[name] = self.world.stream(self.name, self.boot_number, name)
+        return self._streams_of_boot[name]
 
     @property
     def ambient(self) -> Stream:
@@ -117,11 +120,12 @@ class SimNode:
 
         An unhandled exception in `main` is a failure of the world.
         """
-        task = self._start_process(main)
+        task = self.run(main)
         task.add_done_callback(self._main_ended)
         return task
 
-    def _start_process[T](self, main: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
+    def run[T](self, main: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
+        """Start a process like `boot`, but raise its exceptions in whoever awaits the task."""
         assert not self.is_running, f"{self.name} runs already"
         if not self.is_powered:
             self.is_powered = True
@@ -132,10 +136,6 @@ class SimNode:
         self.main = task = self.spawn(main())
         return task
 
-    def run[T](self, function: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
-        """Start a process like `boot`, but raise its exceptions in whoever awaits the task."""
-        return self._start_process(function)
-
     def spawn[T](self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Start a task in the machine's running process, from outside that process."""
         assert self.loop is not None
@@ -143,19 +143,11 @@ class SimNode:
         return contextvars.Context().run(self.loop.create_task, coroutine)
 
     def _main_ended(self, task: asyncio.Task[Any]) -> None:
-        if not task.cancelled():
-            error = task.exception()
-            if error is not None:
-                context = {"message": "main coroutine failed", "exception": error}
-                self.world.fail("main failed", describe(context), self.name)
+        if not task.cancelled() and (error := task.exception()) is not None:
+            context = {"message": "main coroutine failed", "exception": error}
+            self.world.fail("main failed", describe(context), self.name)
         if task.get_loop() is self.loop and not self.world.closing:
             self.kill()
-
-    def signal(self, number: int) -> None:
-        """Deliver a signal for which the process installed a handler."""
-        assert self.loop is not None
-        callback, arguments = self.loop.signal_handlers[number]
-        self.loop.call_soon(callback, *arguments)
 
     # -- faults ------------------------------------------------------------------------------
 

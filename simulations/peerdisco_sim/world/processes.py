@@ -24,10 +24,10 @@ from peerdisco.worker.messages import Progress, encode, waits_for_node
 from peerdisco_sim.world.call_loop import CallLoop
 from peerdisco_sim.world.files import SimFiles
 from peerdisco_sim.world.installation import portable, portable_response
+from peerdisco_sim.world.node import Device, SimNode
 
 if TYPE_CHECKING:
     from peerdisco_sim.world.disk import SimDisk
-    from peerdisco_sim.world.node import SimNode
 
 _OUTBOX_FRAMES_MAX = 16
 _INBOX_BYTES_MAX = 64 * 1024
@@ -82,7 +82,7 @@ class WorkerFaults:
     slowness: float = 1.0
 
 
-class SimProcesses:
+class SimProcesses(Device):
     """The `peerdisco.machine.Processes` of a simulated node."""
 
     def __init__(
@@ -169,9 +169,6 @@ class SimProcesses:
         for process in list(self.running.values()):
             process.kill()
 
-    def power_failed(self) -> None:
-        """Do nothing: `process_died` has ended all workers already."""
-
     def _jittered(self, seconds: float) -> float:
         factor = 1.0 + self.costs.jitter * self._draws.random()
         return seconds * factor * self.faults.slowness
@@ -206,7 +203,7 @@ class SimProcess:
         loop = asyncio.get_running_loop()
         self._processes = processes
         self.world = processes.node.world
-        self._pid = pid
+        self.pid = pid
         self._files = files
         self._factory = factory
         self._service: WorkerService | None = None
@@ -228,10 +225,6 @@ class SimProcess:
         self._asking: asyncio.Future[bytes] | None = None
 
     # -- the interface -----------------------------------------------------------------------
-
-    @property
-    def pid(self) -> int:
-        return self._pid
 
     async def send(self, frame: bytes, output: PrintSink) -> None:
         self._check_alive()
@@ -284,7 +277,7 @@ class SimProcess:
         self._stop_calls()
 
     def crash(self, status: int = -signal.SIGSEGV) -> None:
-        self._printed.write(f"worker {self._pid} ended with status {status}\n")
+        self._printed.write(f"worker {self.pid} ended with status {status}\n")
         self._end(status)
 
     # -- computing ---------------------------------------------------------------------------
@@ -421,22 +414,21 @@ class SimProcess:
     def _end(self, status: int) -> None:
         if self._status.done():
             return
-        self._processes.running.pop(self._pid, None)
+        self._processes.running.pop(self.pid, None)
         self._files.revoke()
         self._stop_calls()
         self._status.set_result(status)
         self._inbox.clear()
         responses, self._responses = self._responses, None
-        close = getattr(responses, "close", None)
-        if close is not None:
+        if responses is not None:
             # The worker's files are revoked, so its clean-up cannot change the world.
             with suppress(BaseException):
-                close()
+                responses.close()
         self._notify()
 
     def _check_alive(self) -> None:
         if self._status.done():
-            raise BrokenPipeError(f"worker {self._pid} is gone")
+            raise BrokenPipeError(f"worker {self.pid} is gone")
 
     async def _wait_for_change(self) -> None:
         self._changed.clear()

@@ -13,14 +13,11 @@ import errno
 import os
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from peerdisco.machine import Write
 from peerdisco_common.background import try_set_result
 from peerdisco_sim.world.disk import STALL_STEP_S, SimDisk
-
-if TYPE_CHECKING:
-    from peerdisco_sim.world.node import SimNode
+from peerdisco_sim.world.node import Device, SimNode
 
 _PENDING_BATCHES_MAX = 100_000
 
@@ -37,7 +34,7 @@ class WriteBatch:
         return sum(len(key) + len(value or b"") for key, value in self.writes)
 
 
-class StoreFile:
+class StoreFile(Device):
     """The contents of one metadata store on a node's disk, which survive restarts."""
 
     def __init__(self, node: SimNode, disk: SimDisk, name: str) -> None:
@@ -98,9 +95,6 @@ class StoreFile:
         """Close the store, and decide at random whether the commit in flight survives."""
         self._opened = None
         self._decide()
-
-    def power_failed(self) -> None:
-        """Do nothing, because committed data was synced and `process_died` handles the rest."""
 
     def _decide(self) -> None:
         if self._undecided and self._draws.random() < 0.5:
@@ -181,7 +175,6 @@ class SimStore:
         self._file.begin(self._in_flight)
         size = sum(batch.size_bytes for batch in self._in_flight)
         disk = self._file.disk
-        disk.steps += 1
         if disk.before_step is not None:
             disk.before_step("commit", self._file.name)
         asyncio.get_running_loop().call_later(disk.duration("sync", size), self._finished, size)

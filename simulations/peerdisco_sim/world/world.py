@@ -29,7 +29,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, NoReturn, Self
 
 from peerdisco_sim.errors import Deadlock, EscapedSimulation
-from peerdisco_sim.network.ambient import Ambient
+from peerdisco_sim.network.ambient import Ambient, scan_modules
 from peerdisco_sim.network.network import LAN, Conditions, Network
 from peerdisco_sim.network.sockets import SimSocket
 from peerdisco_sim.streams import Stream, stream
@@ -401,7 +401,7 @@ class World:
         if self._collector_was_on is None:
             self._collector_was_on = gc.isenabled()
             gc.disable()
-            self._ambient.scan_modules()  # scan first: freezing hides objects from the scan
+            scan_modules()  # scan first: freezing hides objects from the scan
             gc.freeze()
 
     def close(self) -> None:
