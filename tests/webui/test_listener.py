@@ -71,7 +71,7 @@ async def test_the_oldest_unauthenticated_connections_are_closed(address, caplog
 
 async def test_one_address_cannot_use_up_all_connections(address, monkeypatch):
     monkeypatch.setattr(listener, "UNAUTHENTICATED_PER_ADDRESS_MAX", 2)
-    monkeypatch.setattr(listener, "_is_local", lambda _: False)
+    monkeypatch.setattr(listener, "is_loopback", lambda _: False)
     async with idle(address, 3) as (first, second, _):
         await until_closed(first)
         assert not second.at_eof()

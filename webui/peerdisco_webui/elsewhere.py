@@ -13,8 +13,9 @@ from typing import NamedTuple
 
 from aiohttp import web
 
+from peerdisco_common.addresses import is_loopback
 from peerdisco_common.rest.messages import MemberState, MemberView
-from peerdisco_webui.http.security import PROBE_PATH, host_of, is_loopback
+from peerdisco_webui.http.security import PROBE_PATH, host_of
 
 OFFERS_MAX = 5
 ORIGINS_FRESH_S = 1.0

@@ -6,7 +6,6 @@ authorized.
 """
 
 import asyncio
-import ipaddress
 import logging
 import socket
 import ssl
@@ -16,6 +15,8 @@ from contextlib import asynccontextmanager
 from typing import cast
 
 from aiohttp import web
+
+from peerdisco_common.addresses import is_loopback
 
 UNAUTHENTICATED_MAX = 200
 """The limit on unauthenticated connections per port; a process may have only 1,024 descriptors."""
@@ -55,7 +56,7 @@ class UnauthenticatedConnections:
         """Track a new connection. If that exceeds a limit, close the oldest unauthenticated one."""
         host = _get_client_host(transport)
         self._waiting[_get_endpoints(transport)] = transport
-        if not _is_local(host):
+        if not is_loopback(host):
             self._enforce_limit(UNAUTHENTICATED_PER_ADDRESS_MAX, host)
         self._enforce_limit(UNAUTHENTICATED_MAX, None)
 
@@ -129,13 +130,6 @@ def _get_endpoints(transport: asyncio.BaseTransport) -> object:
 def _get_client_host(transport: asyncio.BaseTransport) -> str:
     peer = transport.get_extra_info("peername")
     return str(peer[0]) if peer else ""
-
-
-def _is_local(host: str) -> bool:
-    try:
-        return ipaddress.ip_address(host.partition("%")[0]).is_loopback
-    except ValueError:
-        return False
 
 
 @asynccontextmanager

@@ -20,7 +20,6 @@ import asyncio
 import base64
 import binascii
 import enum
-import ipaddress
 import re
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
@@ -29,7 +28,7 @@ from weakref import WeakKeyDictionary
 
 from aiohttp import hdrs, web
 
-from peerdisco_common.addresses import is_ip_address
+from peerdisco_common.addresses import is_ip_address, is_loopback
 from peerdisco_common.rest.errors import Forbidden, Unauthorized, WrongMediaType
 
 WRITE_HEADER = "X-Peerdisco"
@@ -172,16 +171,6 @@ def check_exposure(host: str, *, tls: bool, authorize: Policy) -> None:
         raise InsecureListener(f"HTTP on {host or 'all interfaces'} requires TLS")
     if authorize.trusts is any_client:
         raise InsecureListener(f"HTTP on {host or 'all interfaces'} requires tokens")
-
-
-def is_loopback(host: str) -> bool:
-    """Return True if the host is a loopback address, which only this machine can reach."""
-    if host in LOOPBACK_HOSTS:
-        return True
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return False
 
 
 def is_disco_path(path: str) -> bool:
