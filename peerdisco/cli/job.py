@@ -172,9 +172,7 @@ def tasks(
     from peerdisco_common.display import many
 
     view = cluster.job(resolve_job(cluster, name))
-    names = [entry.name for entry in view.stages]
-    if view.sampling:
-        names = [entry.name for entry in view.sampling]
+    names = [entry.name for entry in view.sampling or view.stages]
     if stage is not None and stage not in names:
         reason = f"has no stage {stage!r}"
         if view.sampling:

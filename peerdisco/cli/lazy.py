@@ -7,7 +7,6 @@ message on standard error and its exit code; an OSError, with the system's messa
 
 from collections.abc import Mapping
 from importlib import import_module
-from types import MappingProxyType
 from typing import Any
 
 import click
@@ -63,16 +62,14 @@ class LazyGroup(Group):
         lazy: Maps a name to the command's `module:attribute` and its line of help.
         aliases: Maps a name that help does not list to a group and a command in it.
         replaced: Maps the name of a command that does not exist to what to use instead.
-        with_plugins: Whether entry points may add commands.
     """
 
     def __init__(
         self,
         *args: Any,
         lazy: Mapping[str, tuple[str, str]],
-        aliases: Mapping[str, str] = MappingProxyType({}),
-        replaced: Mapping[str, str] = MappingProxyType({}),
-        with_plugins: bool = False,
+        aliases: Mapping[str, str],
+        replaced: Mapping[str, str],
         **settings: Any,
     ) -> None:
         super().__init__(*args, **settings)
@@ -81,7 +78,6 @@ class LazyGroup(Group):
         self._lazy = lazy
         self._aliases = aliases
         self._replaced = replaced
-        self._with_plugins = with_plugins
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the built-in commands in their order, followed by those from entry points."""
@@ -159,8 +155,6 @@ class LazyGroup(Group):
             raise CommandError(PeerdiscoError(reason)) from error
 
     def _plugins(self) -> dict[str, Any]:
-        if not self._with_plugins:
-            return {}
         from importlib.metadata import entry_points
 
         return {point.name: point for point in entry_points(group="peerdisco.commands")}

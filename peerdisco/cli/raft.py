@@ -38,8 +38,7 @@ def show(group: str, cluster: Cluster, output: Printer) -> None:
     if output.json:
         output.value(detail)
         return
-    for line in _summary(detail):
-        click.echo(line)
+    click.echo("\n".join(_summary(detail)))
     rows = [
         (
             member.node,

@@ -109,7 +109,6 @@ def _above_zero(_ctx: click.Context, _option: click.Parameter, value: float | No
     lazy=COMMANDS,
     aliases=DISCO,
     replaced=REPLACED,
-    with_plugins=True,
     invoke_without_command=True,
     # Without `color`, click drops the colour codes from data that goes into a pipe.
     context_settings={"help_option_names": ["-h", "--help"], "color": True},

@@ -6,6 +6,7 @@ import os
 import sys
 from collections.abc import Iterable, Iterator
 from glob import glob
+from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, cast
 
@@ -356,10 +357,7 @@ def _entries(
     from peerdisco.client.storage.entries import as_stored
     from peerdisco_common.rest.disco_urls import blob_of
 
-    latest_name = ""
-    for name in expand_prefixes(files, names, prefix=prefix):
-        previous_name = latest_name
-        latest_name = name
+    for previous_name, name in pairwise(["", *expand_prefixes(files, names, prefix=prefix)]):
         if jobs:
             from peerdisco.cli.job_names import resolve_job
             from peerdisco.client.job import Job
@@ -370,9 +368,7 @@ def _entries(
             continue  # `ddfs urls` prints two URLs for a blob, and the shell splits them
         elif has_scheme(name) and not name.startswith(TAG):
             yield [name]
-        elif ignore_missing and not files.exists(name):
-            continue
-        else:
+        elif not ignore_missing or files.exists(name):
             yield from map(as_stored, files.blobs(name, ignore_missing=ignore_missing))
 
 

@@ -80,11 +80,8 @@ class DaemonProcess:
         if self.process is not None and self.process.poll() is not None:
             raise PeerdiscoError(f"{self.name} exited during startup:\n{self.tail()}")
         with contextlib.suppress(OSError, ValueError):
-            seen = [
-                member
-                for member in self._members()
-                if member["state"] == "alive" and member["storage"]
-            ]
+            known = self.ask("GET", "/api/v1/members")["members"]
+            seen = [member for member in known if member["state"] == "alive" and member["storage"]]
             return len(seen) >= members
         return False
 
@@ -114,10 +111,6 @@ class DaemonProcess:
         with contextlib.suppress(OSError):
             return "\n".join(self.log.read_text(errors="replace").splitlines()[-15:])
         return ""
-
-    def _members(self) -> list[dict[str, object]]:
-        members: list[dict[str, object]] = self.ask("GET", "/api/v1/members")["members"]
-        return members
 
     def ask(self, method: str, path: str) -> Any:
         """Send a REST request and return its JSON response. Raises OSError on failure."""

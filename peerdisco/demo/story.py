@@ -8,7 +8,7 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from itertools import chain
+from itertools import cycle
 from pathlib import Path
 from typing import Any
 
@@ -193,7 +193,7 @@ def write_text(target: Path, files: list[Path], size_min: int = TEXT_BYTES_MIN) 
     """
     size = 0
     with target.open("wb") as out:
-        for piece in chain.from_iterable(map(_lines_of, files)) if files else _endless_sources():
+        for piece in map(_read_lines, files) if files else _endless_sources():
             size += out.write(piece)
             if not files and size >= size_min:
                 break
@@ -203,11 +203,8 @@ def write_text(target: Path, files: list[Path], size_min: int = TEXT_BYTES_MIN) 
 def _endless_sources() -> Iterator[bytes]:
     sources = _python_sources()
     assert sources, "this Python installation has no source files; pass text files instead"
-    while True:
-        for path in sources:
-            for piece in _lines_of(path):
-                if _is_utf8(piece):  # some tests of other encodings are not UTF-8
-                    yield piece
+    # Some tests of other encodings are not UTF-8.
+    return filter(_is_utf8, map(_read_lines, cycle(sources)))
 
 
 def _python_sources() -> list[Path]:
@@ -216,9 +213,9 @@ def _python_sources() -> list[Path]:
     return [path for path in unique if path.is_file() and os.access(path, os.R_OK)]
 
 
-def _lines_of(path: Path) -> Iterator[bytes]:
+def _read_lines(path: Path) -> bytes:
     content = path.read_bytes()
-    yield content if content.endswith(b"\n") else content + b"\n"
+    return content if content.endswith(b"\n") else content + b"\n"
 
 
 def _is_utf8(content: bytes) -> bool:

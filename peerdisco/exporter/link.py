@@ -4,6 +4,7 @@ import io
 import os
 import socket
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import BinaryIO, cast
 
 from peerdisco.spec.messages.export_messages import (
@@ -39,13 +40,11 @@ class Link:
         return self._exactly(*LENGTH.unpack(self._exactly(LENGTH.size)))
 
     def _exactly(self, size: int) -> bytes:
-        try:
+        with suppress(OSError):
             data = self._incoming.read(size)
-        except OSError:
-            os._exit(1)
-        if len(data) < size:  # Exit, since a reader could take an exception for the end of a file.
-            os._exit(1)
-        return data
+            if len(data) == size:
+                return data
+        os._exit(1)  # A reader could take an exception for the end of a file.
 
 
 class Sources:

@@ -17,7 +17,6 @@ from click.testing import CliRunner, Result
 
 import peerdisco as package
 from peerdisco import __version__
-from peerdisco.cli.lazy import LazyGroup
 from peerdisco.cli.output import Printer
 from peerdisco.cli.start import COMMANDS, peerdisco
 from peerdisco.foreign.packs import build_disco
@@ -519,13 +518,6 @@ def test_a_mistyped_command_gets_a_suggestion(typed, meant):
     output = CliRunner().invoke(peerdisco, [typed]).output
     assert "Did you mean" in output
     assert f"'{meant}'" in output
-
-
-@pytest.mark.quick
-def test_a_group_without_plugins_ignores_entry_points():
-    group = LazyGroup("x", lazy={"v": COMMANDS["version"]})
-    assert group.list_commands(click.Context(group)) == ["v"]
-    assert group.get_command(click.Context(group), "simulate") is None
 
 
 @pytest.mark.parametrize("arguments", [["version"], ["version", "--json"], ["--version"]])
