@@ -71,12 +71,13 @@ def host_machine(
     sync_directory(root)  # SQLite syncs the directory's contents, but not the directory's name
     reserve_bytes = reserve_of(shutil.disk_usage(metadata).total) if durable else 0
     reserve = Reserve(metadata / "reserve", reserve_bytes)
-    disk = HostDisk(root, reserve)
-    owners = SocketOwners()
     limits = with_overrides(setting, "environments", EnvironmentsConfig())
     environments = HostEnvironments(root, limits, worker_user, niceness=niceness)
     mover_pids: set[int] = set()
-    try:
+    with (
+        contextlib.closing(HostDisk(root, reserve)) as disk,
+        contextlib.closing(SocketOwners()) as owners,
+    ):
         yield Machine(
             disk=disk,
             open_store=lambda name: SqliteStore(metadata / f"{name}.sqlite", reserve),
@@ -101,9 +102,6 @@ def host_machine(
             start_exporter=start_exporter,
             pack_installer=pack_installer,
         )
-    finally:
-        owners.close()
-        disk.close()
 
 
 def _make_subdirectories_private(root: Path) -> None:

@@ -7,6 +7,8 @@ import tempfile
 from contextlib import suppress
 from pathlib import Path
 
+from peerdisco.host.descriptors import closing_descriptor
+
 PREFIX = "peerdisco-program-"
 
 
@@ -34,9 +36,6 @@ class ProgramDirectory:
 
 
 def _remove_if_unlocked(root: Path) -> None:
-    descriptor = os.open(root, os.O_RDONLY)
-    try:
+    with closing_descriptor(os.open(root, os.O_RDONLY)) as descriptor:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         shutil.rmtree(root)
-    finally:
-        os.close(descriptor)

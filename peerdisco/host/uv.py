@@ -191,10 +191,8 @@ def _read_pip_settings() -> dict[str, str]:
     """Read the settings that `pip install` would use, from its files and variables."""
     parser = configparser.RawConfigParser(strict=False)
     for file in pip_files():
-        try:
+        with suppress(configparser.Error, ValueError):  # not logged: it may quote a password
             parser.read(file, encoding="utf-8")
-        except configparser.Error, ValueError:  # not logged, because it may quote a password
-            continue
     items = [
         item for name in ("global", "install") if name in parser for item in parser.items(name)
     ]

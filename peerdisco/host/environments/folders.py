@@ -28,6 +28,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import NamedTuple
 
+from peerdisco.host.descriptors import closing_descriptor
 from peerdisco.host.storage.disk import sync_directory
 from peerdisco.program.modules import OURS
 from peerdisco.security.private_dirs import MODE, make_private
@@ -107,8 +108,7 @@ class Folders:
         """
         try:
             if any(not (folder / FINISHED).exists() for folder in self._built.glob("*")):
-                self.discard(self.cache)
-                self._discard_pythons()
+                self.discard_downloads()
                 sync_directory(self.home)  # the next trim deletes the unfinished folder
         except OSError as error:
             logger.warning("event=cleanup_failed directory=%s error=%s", self.home, error)
@@ -279,9 +279,6 @@ def _sync_file_system(folder: Path) -> None:
     if sys.platform != "linux":
         os.sync()
         return
-    descriptor = os.open(folder, os.O_RDONLY | os.O_CLOEXEC)
-    try:
+    with closing_descriptor(os.open(folder, os.O_RDONLY | os.O_CLOEXEC)) as descriptor:
         if ctypes.CDLL(None, use_errno=True).syncfs(descriptor):
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-    finally:
-        os.close(descriptor)

@@ -16,8 +16,10 @@ import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
+from peerdisco.host.descriptors import closing_descriptor
 from peerdisco.host.storage.reserve import Reserve
 from peerdisco.machine import Space
 from peerdisco.security.private_dirs import make_private
@@ -77,7 +79,7 @@ class HostDisk:
         await self.run_in_thread(_link, self._resolve(source), self._resolve(target))
 
     async def remove(self, path: str) -> None:
-        await self.run_in_thread(_remove, self._resolve(path))
+        await self.run_in_thread(partial(self._resolve(path).unlink, missing_ok=True))
 
     async def remove_tree(self, *paths: str) -> None:
         await self.run_in_thread(_remove_trees, self._directories, list(map(self._resolve, paths)))
@@ -298,12 +300,9 @@ def _checked(path: str) -> str:
 
 def _write_durably(directories: _DurableDirectories, path: Path, data: bytes) -> None:
     temporary = path.with_name(path.name + ".new")
-    descriptor = _create(temporary)
-    try:
+    with closing_descriptor(_create(temporary)) as descriptor:
         _write_all(descriptor, [data])
         sync_descriptor(descriptor)
-    finally:
-        os.close(descriptor)
     _rename_durably(directories, temporary, path)
 
 
@@ -373,11 +372,8 @@ def sync_directory(directory: Path) -> None:
 
 
 def _sync_path(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    try:
+    with closing_descriptor(os.open(path, os.O_RDONLY | os.O_CLOEXEC)) as descriptor:
         sync_descriptor(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def sync_descriptor(descriptor: int) -> None:
@@ -398,11 +394,6 @@ def sync_descriptor(descriptor: int) -> None:
 def _link(source: Path, target: Path) -> None:
     make_private(target.parent)
     target.hardlink_to(source)
-
-
-def _remove(path: Path) -> None:
-    with contextlib.suppress(FileNotFoundError):
-        path.unlink()
 
 
 def _remove_trees(directories: _DurableDirectories, paths: Sequence[Path]) -> None:

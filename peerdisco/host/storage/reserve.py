@@ -13,6 +13,7 @@ import sys
 import threading
 from pathlib import Path
 
+from peerdisco.host.descriptors import closing_descriptor
 from peerdisco.spec.disk_space import margin_of
 
 logger = logging.getLogger(__name__)
@@ -128,8 +129,8 @@ class Reserve:
 
     def _extend(self, step: int) -> None:
         """Allocate `step` more bytes on disk. Raises OSError."""
-        descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        try:
+        flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC
+        with closing_descriptor(os.open(self._path, flags, 0o600)) as descriptor:
             blocks_before = os.fstat(descriptor).st_blocks
             if sys.platform != "darwin":
                 os.posix_fallocate(descriptor, self._held_bytes, step)
@@ -140,14 +141,9 @@ class Reserve:
                 data = memoryview(os.urandom(step))
                 while data:
                     data = data[os.write(descriptor, data) :]
-        finally:
-            os.close(descriptor)
 
 
 def _lengthen(path: Path, step: int) -> None:
     if sys.platform != "darwin":
-        descriptor = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
-        try:
+        with closing_descriptor(os.open(path, os.O_WRONLY | os.O_CLOEXEC)) as descriptor:
             os.posix_fallocate(descriptor, os.fstat(descriptor).st_size, step)
-        finally:
-            os.close(descriptor)

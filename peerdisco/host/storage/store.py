@@ -22,6 +22,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
+from peerdisco.host.descriptors import closing_descriptor
 from peerdisco.host.storage.reserve import Reserve
 from peerdisco.machine import CorruptStore, Write
 from peerdisco.spec.disk_space import margin_of
@@ -339,11 +340,9 @@ def _evict_from_cache(path: Path) -> None:
     if sys.platform != "linux" or not log.exists():
         return
     for file in (path, log):
-        descriptor = os.open(file, os.O_RDONLY | os.O_CLOEXEC)
-        try:
+        # Closing the descriptor releases all locks, so no connection may be open yet.
+        with closing_descriptor(os.open(file, os.O_RDONLY | os.O_CLOEXEC)) as descriptor:
             os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
-        finally:
-            os.close(descriptor)  # releases all locks, so no connection may be open yet
 
 
 def _connect(path: Path) -> sqlite3.Connection:
