@@ -29,14 +29,8 @@ def read_batches(
     `order`. Raises CorruptRecords and UnsafeRecord.
     """
     order = order or ColumnOrder()
-    decode = batch_decoder(trusted=trusted, placeholders=placeholders)
-    for frame in read_frames(file):
-        if frame.kind == TABLE:
-            with arrow_needed():
-                from peerdisco.dataflow.columns.stored import decode_table
-            yield from batches_in(decode_table(frame, trusted=trusted), order)
-        else:
-            yield decode(frame)
+    for stored in read_stored(file, trusted=trusted, placeholders=placeholders):
+        yield from batches_in(stored, order)
 
 
 def batches_in(stored: Batch | Columns, order: ColumnOrder) -> Iterator[Batch]:
@@ -110,14 +104,16 @@ def _copy_row(row: Any) -> Any:
     return snapshot((row, None))[0]  # a reader may change and yield it again
 
 
-def read_stored(file: BinaryIO) -> Iterator[Batch | Columns]:
-    """Yield the batches and tables of a trusted record stream, without converting them."""
-    decode = batch_decoder(trusted=True)
+def read_stored(
+    file: BinaryIO, *, trusted: bool, placeholders: bool = False
+) -> Iterator[Batch | Columns]:
+    """Yield the batches and tables of a record stream, without converting them."""
+    decode = batch_decoder(trusted=trusted, placeholders=placeholders)
     for frame in read_frames(file):
         if frame.kind == TABLE:
             with arrow_needed():
                 from peerdisco.dataflow.columns.stored import decode_table
-            yield decode_table(frame, trusted=True)
+            yield decode_table(frame, trusted=trusted)
         else:
             yield decode(frame)
 

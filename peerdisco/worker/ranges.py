@@ -52,7 +52,7 @@ class Ranges:
             return
         with files.open_read(path) as file:
             stored = dict(read_records(file)).get(RANGES)
-        for part in read_stored(io.BytesIO(stored)) if stored else ():
+        for part in read_stored(io.BytesIO(stored), trusted=True) if stored else ():
             if isinstance(part, Batch):
                 self._keys += part.keys
             else:

@@ -75,11 +75,16 @@ def with_pandas_types(table: pa.Table) -> pa.Table:
         raise ImportError(
             "a table with periods or intervals needs pandas on this machine too"
         ) from error
+    return pa.ipc.open_stream(encode_stream(table)).read_all()
+
+
+def encode_stream(table: pa.Table, options: Any = None) -> pa.Buffer:
+    """Encode a table as an Arrow IPC stream. An empty table keeps its categories."""
     written = pa.BufferOutputStream()
-    with pa.ipc.new_stream(written, table.schema) as stream:
+    with pa.ipc.new_stream(written, table.schema, options=options) as stream:
         for batch in batches_of(table):
             stream.write_batch(batch)
-    return pa.ipc.open_stream(written.getvalue()).read_all()
+    return written.getvalue()
 
 
 def typed_batches(batches: Iterable[Any]) -> Iterator[Any]:

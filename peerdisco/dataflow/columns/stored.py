@@ -14,7 +14,7 @@ import pyarrow as pa
 from pyarrow import ipc
 
 from peerdisco.dataflow.columns.columns import Columns, uncopied
-from peerdisco.dataflow.columns.frames import batches_of
+from peerdisco.dataflow.columns.frames import encode_stream
 from peerdisco.dataflow.columns.sizes import decompressed_bytes
 from peerdisco.dataflow.columns.tables import as_table
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords
@@ -41,11 +41,7 @@ def encode_table(columns: Columns) -> Framed:
     names = json.dumps([columns.name, columns.keys])
     join = {JOIN: columns.join} if columns.join else {}
     table = columns.table.replace_schema_metadata({NAMES: names, **join})
-    buffer = pa.BufferOutputStream()
-    with ipc.new_stream(buffer, table.schema, options=_WRITING) as stream:
-        for batch in batches_of(table):
-            stream.write_batch(batch)
-    stored = buffer.getvalue()
+    stored = encode_stream(table, _WRITING)
     is_large = len(stored) * _RATIO_MAX > BATCH_BYTES_MAX
     if is_large and (size := decompressed_bytes(stored)) > BATCH_BYTES_MAX:
         raise BadRecord(

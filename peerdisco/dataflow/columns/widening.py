@@ -70,7 +70,7 @@ def common_type(
         return with_inner_types(left, list(map(common, inner_types(left), inner_types(right))))
     if all(map(is_list, both)):
         item = common(left.value_type, right.value_type)
-        sizes = set(map(_list_size, both))
+        sizes = {getattr(kind, "list_size", -1) for kind in both}
         if any(map(types.is_large_list, both)):
             return pa.large_list(item)
         return pa.list_(item, min(sizes) if len(sizes) == 1 and not for_sql else -1)
@@ -111,10 +111,6 @@ def _sql_number(both: tuple[Any, Any], families: set[str]) -> pa.DataType:
 def _promoted(*kinds: Any) -> Any:
     schemas = [pa.schema({"value": kind}) for kind in kinds]
     return pa.unify_schemas(schemas, promote_options="permissive")[0].type
-
-
-def _list_size(kind: pa.DataType) -> int:
-    return getattr(kind, "list_size", -1)
 
 
 def _is_json(kind: pa.DataType) -> bool:

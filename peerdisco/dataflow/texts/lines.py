@@ -131,22 +131,18 @@ class Frames:
 class LinesFile(RangeFile):
     """The text of a seekable chunk as a seekable file. Closing it closes the chunk.
 
-    Raises CorruptRecords, at once or when the damaged part is read.
+    With `header_of`, a later chunk of a CSV file starts with that file's header, for readers that
+    are unaware of chunks. Raises CorruptRecords, at once or when the damaged part is read.
     """
 
-    def __init__(self, file: BinaryIO) -> None:
+    def __init__(self, file: BinaryIO, header_of: Callable[[bytes], bytes] | None = None) -> None:
         self._file = file
         self._frames = Frames(reading_at(file), file.seek(0, io.SEEK_END))
-        self.size = self._frames.size
+        beginning = self._frames.beginning
+        self._header = header_of(beginning) if header_of and beginning else b""
+        self.size = len(self._header) + self._frames.size
         self._begin = 0
         self._text = b""
-        self._header = b""
-
-    def repeat_header(self, header_of: Callable[[bytes], bytes]) -> None:
-        """Prepend the header of the CSV file, for readers that are unaware of chunks."""
-        if self._frames.beginning:
-            self._header = header_of(self._frames.beginning)
-            self.size = len(self._header) + self._frames.size
 
     @property
     def beginning(self) -> bytes:
@@ -179,10 +175,7 @@ def seekable_text(file: BinaryIO, header_of: Callable[[bytes], bytes] | None = N
 
     With `header_of`, a later chunk of a CSV file starts with that file's header.
     """
-    text = LinesFile(file)
-    if header_of is not None:
-        text.repeat_header(header_of)
-    return io.BufferedReader(text, FRAME_BYTES)
+    return io.BufferedReader(LinesFile(file, header_of), FRAME_BYTES)
 
 
 class LinesStream(BlockStream):

@@ -4,6 +4,7 @@ A constructor often takes other arguments than it passes on, so calling it again
 change the message. The other side is `as_data` in `peerdisco/worker/failure.py`.
 """
 
+from contextlib import suppress
 from types import GetSetDescriptorType, MemberDescriptorType
 from typing import Any
 
@@ -19,14 +20,12 @@ def exception_in(data: bytes) -> Exception | None:
     """
     from peerdisco.dataflow.values.program_values import find_loaded, lookup
 
-    try:
+    with suppress(Exception):  # the class is arbitrary, and its module may have changed
         loaded: Any = loads_untrusted(data)
         module, name, arguments, attributes = loaded
         kind = find_loaded(module, name)
         if isinstance(kind, type) and issubclass(kind, Exception) and not lookup(kind, "__del__"):
             return rebuilt(kind, arguments, attributes)
-    except Exception:  # the class is arbitrary, and its module may have changed
-        return None
     return None
 
 

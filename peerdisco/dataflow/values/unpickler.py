@@ -60,6 +60,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
     append: Callable[[Any], None]
     read: Callable[[int], bytes]
     readline: Callable[[], bytes]
+    pop_mark: Callable[[], list[Any]]
     proto: int
 
     def __init__(self, file: BytesIO, *, placeholders: bool = False, **options: Any) -> None:
@@ -296,19 +297,12 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
             return target.fields if kinds is _DICTS else target.parts
         raise pickle.UnpicklingError(f"cannot add items to a {type(target).__qualname__}")
 
-    def _pop_to_mark(self) -> list[Any]:
-        """Pop everything since the last mark from the stack."""
-        items = self.stack
-        self.stack = self.metastack.pop()
-        self.append = self.stack.append
-        return items
-
     def _load_append(self) -> None:
         value = self.stack.pop()
         self._target(_LISTS).append(value)
 
     def _load_appends(self) -> None:
-        items = self._pop_to_mark()
+        items = self.pop_mark()
         self._target(_LISTS).extend(items)
 
     def _load_setitem(self) -> None:
@@ -317,11 +311,11 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         self._target(_DICTS)[key] = value
 
     def _load_setitems(self) -> None:
-        items = self._pop_to_mark()
+        items = self.pop_mark()
         self._target(_DICTS).update(zip(items[::2], items[1::2], strict=True))
 
     def _load_additems(self) -> None:
-        items = self._pop_to_mark()
+        items = self.pop_mark()
         self._target(_SETS).update(items)
 
     def _load_binget(self) -> None:

@@ -13,14 +13,13 @@ import numpy as np
 import pyarrow as pa
 from pyarrow import compute, types
 
+from peerdisco.dataflow.columns.casts import DAY_S, PER_SECOND
 from peerdisco.dataflow.writing.exact_csv import NO_TEXT
 
 _PLAIN_FLOATS = (1e-4, 1e10)
 """In this range, neither Arrow nor Python writes an exponent."""
 _PLAIN_DAYS = (-354_285, 2_932_896)
 """The years 1000 to 9999, in days since 1970."""
-_SECONDS_PER_DAY = 86_400
-_UNITS_PER_SECOND = {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}
 _ZONES = {None: "", "UTC": "+00:00", "Etc/UTC": "+00:00"}
 _SPACE = r"[\pZ\pC]"
 """Includes every character that Python takes for white space."""
@@ -142,7 +141,7 @@ def _spell(column: pa.Array) -> pa.Array:
     if types.is_date32(kind):
         return _without_far_times(column, 1).cast(pa.string())
     if types.is_timestamp(kind) and kind.tz in _ZONES:
-        per_day = _SECONDS_PER_DAY * _UNITS_PER_SECOND[kind.unit]
+        per_day = DAY_S * PER_SECOND[kind.unit]
         times = _without_far_times(column.view(pa.timestamp(kind.unit)), per_day)
         texts = times.cast(pa.timestamp("us")).cast(pa.string())  # This raises for nanoseconds.
         return _join(compute.replace_substring(texts, ".000000", ""), _ZONES[kind.tz])

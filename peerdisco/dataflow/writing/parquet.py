@@ -17,7 +17,7 @@ from pyarrow import parquet
 from peerdisco.dataflow.columns.arrays import array_of
 from peerdisco.dataflow.columns.categories import is_ordered
 from peerdisco.dataflow.columns.folders import NOTE
-from peerdisco.dataflow.columns.frames import NULLABLE, batches_of, with_pandas_metadata
+from peerdisco.dataflow.columns.frames import NULLABLE, encode_stream, with_pandas_metadata
 from peerdisco.dataflow.columns.tables import as_table, for_parquet
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.writing.cells import columns_of
@@ -267,10 +267,7 @@ def common_shape(tables: Iterable[Any]) -> pa.Table:
 
 def encode_shape(shape: pa.Table) -> bytes:
     """Serialize an empty table's schema and categories. Equal shapes give equal bytes."""
-    written = pa.BufferOutputStream()
-    with pa.ipc.new_stream(written, shape.schema) as stream:
-        stream.write_batch(batches_of(shape)[0])
-    return bytes(written.getvalue())
+    return bytes(encode_stream(shape))
 
 
 def decode_shape(data: bytes) -> pa.Table:

@@ -505,7 +505,7 @@ class Entries:
 
     def _stored(self, local: LocalInput, form: FileFormat, file: BinaryIO) -> Iterator[Any]:
         if self._is_record_stream(local, form):
-            return read_stored(file)
+            return read_stored(file, trusted=True)
         return self._batches(local, form, file)
 
     def _tables(self, local: LocalInput, form: FileFormat, file: BinaryIO) -> Iterator[Columns]:
