@@ -8,6 +8,7 @@ progress is therefore recorded in a small object, its *note*. Removing a note ab
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import batched
 from typing import Any
 from zlib import crc32
 
@@ -117,11 +118,8 @@ class S3Store(ObjectStore):
         fail.
         """
         left = dict(versions)
-        paths = list(versions)
-        for start in range(0, len(paths), DELETIONS_MAX):
-            keys = {
-                self._object(path)["Key"]: path for path in paths[start : start + DELETIONS_MAX]
-            }
+        for paths in batched(versions, DELETIONS_MAX, strict=False):
+            keys = {self._object(path)["Key"]: path for path in paths}
             objects = [
                 {"Key": key, "VersionId": versions[path]} if versions[path] else {"Key": key}
                 for key, path in keys.items()

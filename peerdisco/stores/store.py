@@ -62,19 +62,12 @@ class Store:
 
         The list is empty if the folder does not exist.
         """
-        entries = {entry["name"]: entry for entry in self._entries(folder)}
-        # Use `find` only for subfolders: s3fs would ask whether an empty prefix is an object.
-        if any(entry["type"] == "directory" for entry in entries.values()):
-            entries = self._system.find(
-                self._path(folder), detail=True, **self._strict_find_options()
-            )
+        entries = self._entries_below(folder)
         return [(path.rpartition("/")[2], info["size"]) for path, info in entries.items()]
 
     def paths(self) -> list[str]:
         """List the paths of all files, at any depth."""
-        entries = {entry["name"]: entry for entry in self._entries("")}
-        if any(entry["type"] == "directory" for entry in entries.values()):
-            entries = self._system.find(self.root, detail=True, **self._strict_find_options())
+        entries = self._entries_below("")
         # An object store may have an empty object for a folder.
         names = (name for name, entry in entries.items() if entry["type"] != "directory")
         root = self.root.strip("/")
@@ -182,12 +175,18 @@ class Store:
             raise NotADirectoryError(f"{path} is a file")
         return list(self._system.ls(path, detail=True))
 
-    def _strict_find_options(self) -> dict[str, object]:
-        """Return the options that make fsspec's `find` raise an error for an unreadable folder."""
+    def _entries_below(self, folder: str) -> dict[str, Any]:
+        """Return the entries below a folder, at any depth, by their full names."""
         from fsspec import AbstractFileSystem
 
+        entries = {entry["name"]: entry for entry in self._entries(folder)}
+        # Use `find` only for subfolders: s3fs would ask whether an empty prefix is an object.
+        if all(entry["type"] != "directory" for entry in entries.values()):
+            return entries
+        # If `find` walks the folders, it skips an unreadable one unless it has `on_error`.
         walks = type(self._system).find is AbstractFileSystem.find and not self._system.async_impl
-        return {"on_error": _raise_unless_missing} if walks else {}
+        options = {"on_error": _raise_unless_missing} if walks else {}
+        return dict(self._system.find(self._path(folder), detail=True, **options))
 
     @contextmanager
     def _reading(self, path: str) -> Iterator[None]:

@@ -11,7 +11,7 @@ Attempts of one job may find different things, so they vote before one commits o
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from itertools import count
+from itertools import batched, count
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -36,9 +36,9 @@ from peerdisco.spec.writing.written_output import (
     mark_of,
     shown,
 )
-from peerdisco.stores.ledger import COPIED, Ledger, read_ledger
+from peerdisco.stores.ledger import COPIED, Ledger
 from peerdisco.worker.loading import BadFunctions, MissingHere, WorkerFailed
-from peerdisco.worker.output.folder import Folder, batches
+from peerdisco.worker.output.folder import BATCH_PARTS, Folder
 from peerdisco_common.codec import Message, decode, encode
 
 CLAIM = "_claim-"
@@ -222,7 +222,7 @@ class ChangedFolder(Folder):
     def _tidy(self, ledger: Ledger, attempt: int) -> Iterator[None]:
         """Delete the files that committed jobs have replaced, and write the `_SUCCESS` file."""
         for name, paths in ledger.records.items():
-            for batch in batches(paths):
+            for batch in batched(paths, BATCH_PARTS, strict=False):
                 self._delete(batch)
                 yield
             if paths:
@@ -269,10 +269,6 @@ class ChangedFolder(Folder):
     def _present(self) -> list[str]:
         with self._explained():
             return self._store.paths()
-
-    def _ledger(self) -> Ledger:
-        with self._explained():
-            return read_ledger(self._store)
 
     def _save(self, path: str, data: bytes, attempt: int) -> None:
         scratch = f"{self._own}/_scratch-{attempt}"

@@ -59,7 +59,7 @@ class CommitTask(Task):
         if own.write is not None:
             names = _paths(own.write, own.form, manifests or [first])
             if own.folder is None:
-                outputs.append(self._save("paths", PATHS, encode(names)))
+                outputs.append(own.save("paths", PATHS, names))
         if own.folder is not None:
             own.folder.guard = self._spec.output_guard if self._spec else ""
             prepared = partial(_prepare_part, own, own.folder, shape, narrow)
@@ -115,12 +115,6 @@ class CommitTask(Task):
 
     def _opened(self, local: LocalInput) -> BinaryIO:
         return self._files.open_read(local.path) if local.path else io.BytesIO(local.data)
-
-    def _save(self, name: str, label: int, data: bytes) -> Segment:
-        path = f"{self._request.output_directory}/{name}"
-        with self._files.open_write(path) as file:
-            file.write(data)
-        return Segment(label, path, len(data), 0)
 
     def _listing(self, names: list[str], counts: list[int]) -> Segment:
         path = f"{self._request.output_directory}/parts"

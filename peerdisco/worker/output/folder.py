@@ -15,6 +15,7 @@ then looks at `_SUCCESS`. So one of the two removes that file.
 import io
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from itertools import batched
 from typing import TYPE_CHECKING, Any, BinaryIO, cast
 
 from peerdisco.dataflow.errors import BadRecord
@@ -112,9 +113,7 @@ class Folder:
     def discard(self) -> None:
         """Remove this job's temporary files, and any table files that it has not committed."""
         if self.has_ledger():
-            with self._explained():
-                left = read_ledger(self._store).uncommitted
-            parts = ((path, parse_part_path(path)) for path in left)
+            parts = ((path, parse_part_path(path)) for path in self._ledger().uncommitted)
             self._delete(
                 [path for path, part in parts if part and part.write and part.mark == self._mark]
             )
@@ -223,8 +222,7 @@ class Folder:
         # List now: later, the folder may have the next job's files.
         before = self.check()
         if self.guard and before:
-            with self._explained():
-                loss = self._find_loss(read_ledger(self._store), parts)
+            loss = self._find_loss(self._ledger(), parts)
             if loss and not self._is_committed():  # Another attempt may have passed this check.
                 raise BadFunctions(loss)
         staged = self._names(TEMPORARY)
@@ -241,7 +239,8 @@ class Folder:
                 self._move_out(parts)
                 raise
         self._require(list(parts), self._names(""))
-        for batch in batches([name for name in before if name not in parts]):
+        replaced = (name for name in before if name not in parts)
+        for batch in batched(replaced, BATCH_PARTS, strict=False):
             with self._explained():
                 self._store.remove(batch)
             yield
@@ -265,7 +264,7 @@ class Folder:
                 if name not in self._present():  # else another attempt has moved it
                     raise
             yield
-        for batch in batches(list(ready)):
+        for batch in batched(ready, BATCH_PARTS, strict=False):
             self._move({path: ready[path] for path in batch})
             yield
 
@@ -302,6 +301,10 @@ class Folder:
     def _present(self) -> list[str]:
         """List the existing paths in the folder that could be output files."""
         return self._names("")
+
+    def _ledger(self) -> Ledger:
+        with self._explained():
+            return read_ledger(self._store)
 
     def _names(self, folder: str) -> list[str]:
         with self._explained():
@@ -340,11 +343,6 @@ def _is_known(path: str) -> bool:
     if first == TEMPORARY:
         return not rest or is_mark(rest[0])
     return parse_part_path(path) is not None or (not rest and is_marker(first))
-
-
-def batches(names: list[str]) -> Iterator[list[str]]:
-    """Split a list of names into batches of `BATCH_PARTS`, between which a commit pauses."""
-    return (names[at : at + BATCH_PARTS] for at in range(0, len(names), BATCH_PARTS))
 
 
 class _Written(io.RawIOBase):

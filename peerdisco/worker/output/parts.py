@@ -212,7 +212,7 @@ class Parts:
             sizes = tuple(self._made[name].size for name, _ in manifest.parts)
             manifest = replace(manifest, job=self._assignment.job, sizes=sizes)
         label = 1 + int.from_bytes(blake2b(manifest.shape, digest_size=4).digest()) // 4
-        return [self._save_manifest(manifest), *self.blobs(manifest.parts, label)]
+        return [self.save("manifest", MANIFEST, manifest), *self.blobs(manifest.parts, label)]
 
     def take_over(self, stored: bytes) -> list[Segment]:
         """Reuse the output files of a failed job's task, and return them as this task's outputs."""
@@ -222,14 +222,16 @@ class Parts:
         parts = tuple((self._name(at), count) for at, (_, count) in enumerate(manifest.parts))
         for (old, _), (new, _), size in zip(manifest.parts, parts, manifest.sizes, strict=True):
             self.folder.take_over(manifest.job, old, new, size)
-        return [self._save_manifest(replace(manifest, parts=parts, job=self._assignment.job))]
+        manifest = replace(manifest, parts=parts, job=self._assignment.job)
+        return [self.save("manifest", MANIFEST, manifest)]
 
-    def _save_manifest(self, manifest: PartsManifest) -> Segment:
-        path = f"{self._directory}/manifest"
-        data = encode(manifest)
+    def save(self, name: str, label: int, message: object) -> Segment:
+        """Encode a message, and write it as an output of the task."""
+        path = f"{self._directory}/{name}"
+        data = encode(message)
         with self._files.open_write(path) as file:
             file.write(data)
-        return Segment(MANIFEST, path, len(data), 0)
+        return Segment(label, path, len(data), 0)
 
     def _name(self, number: int) -> str:
         return f"{self._assignment.task}-{self._assignment.attempt}-{number}"
