@@ -9,6 +9,7 @@ import functools
 import os
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from importlib import import_module
 from types import FunctionType
 from typing import Any
@@ -72,10 +73,8 @@ def prepare(modules: tuple[str, ...], environment: Mapping[str, str] = {}) -> No
     sys.path += [path for path in paths if path and path not in sys.path]
     names = dict(NAMES)
     for name in (*MODULES, *modules):
-        try:
+        with suppress(ImportError):  # a function that needs it fails with a NameError
             names[name.rpartition(".")[2]] = import_module(name)
-        except ImportError:  # a function that needs it fails with a NameError
-            continue
     vars(builtins).update(names)
 
 

@@ -90,9 +90,8 @@ def parse_disco(data: bytes) -> DiscoPack:
     if len(data) < DICT_OFFSET:
         raise BadDiscoPack("invalid header")
     magic, version, start, environment, home, rest = _HEADER.unpack_from(data)
-    if (magic, start) != (MAGIC, DICT_OFFSET) or not start < environment <= home <= rest:
-        raise BadDiscoPack("invalid header")
-    if len(data) < rest:
+    has_valid_offsets = start == DICT_OFFSET and start < environment <= home <= rest <= len(data)
+    if magic != MAGIC or not has_valid_offsets:
         raise BadDiscoPack("invalid header")
     if version not in VERSIONS:
         raise BadDiscoPack(f"unsupported version '{version}'")

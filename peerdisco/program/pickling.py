@@ -501,16 +501,10 @@ def _reduce_cached_function(
 
     cloudpickle would send only the function's name, which may not exist on the nodes.
     """
-    module = function.__module__
-    name = getattr(function, "__qualname__", "")
-    is_own = f"{module}.".startswith(tuple(f"{own}." for own in by_value))
-    try:
-        # A cache around a library's function has that function's name, but is another object.
-        is_named = not is_own and operator.attrgetter(name)(sys.modules.get(module)) is function
-    except AttributeError:
-        is_named = False
-    if is_named:
-        return name
+    is_own = f"{function.__module__}.".startswith(tuple(f"{own}." for own in by_value))
+    # A cache around a library's function has that function's name, but is another object.
+    if not is_own and home_of(function):
+        return str(function.__qualname__)
     parameters = function.cache_parameters()
     decorator = CallOnLoad(lru_cache, (parameters["maxsize"], parameters["typed"]))
     return operator.call, (decorator, function.__wrapped__)

@@ -12,6 +12,7 @@ from importlib import import_module
 from pathlib import Path, PurePath, PurePosixPath, PureWindowsPath, WindowsPath
 from typing import Any, NoReturn
 
+from peerdisco.program.cloudpickle_internals import CallOnLoad
 from peerdisco_common.local_paths import is_windows
 
 PATH_MODULE = "ntpath"
@@ -68,7 +69,7 @@ def keep_named_module(variables: dict[str, Any]) -> None:
     On Windows both names refer to the same module. `variables` is updated in place.
     """
     if variables.get(PATH_MODULE) is os.path:
-        variables[PATH_MODULE] = _ImportOnLoad()
+        variables[PATH_MODULE] = CallOnLoad(import_module, (PATH_MODULE,))
 
 
 def find_attribute(module: str, name: str) -> Any:
@@ -77,11 +78,6 @@ def find_attribute(module: str, name: str) -> Any:
     Pickles call this function.
     """
     return getattr(import_module(module), name)
-
-
-class _ImportOnLoad:
-    def __reduce__(self) -> Reduced:
-        return import_module, (PATH_MODULE,)
 
 
 @cache

@@ -3,6 +3,7 @@
 import os
 import re
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from importlib import import_module
 from pathlib import Path, PurePosixPath
 from typing import Any
@@ -142,11 +143,9 @@ def number_or_auto(text: str) -> int | str:
 
 def encoding(_name: str, value: Any) -> Any:
     """Check that a value is a text encoding, or `BYTES`."""
-    try:
+    with suppress(LookupError):
         if value == BYTES or (isinstance(value, str) and "".encode(value) is not None):
             return value
-    except LookupError:
-        pass
     raise BadOption(
         f"unknown text encoding {value!r}: use one that Python supports, such as 'latin-1'"
     )

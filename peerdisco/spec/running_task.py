@@ -229,11 +229,8 @@ class CurrentTask:
         Reads by other threads are not attributed to it.
         """
         self.enter(facts)  # in the simulator, other tasks ran since its last step
-        outer = self._stepping.set(facts)
-        try:
+        with self._stepping.set(facts):
             yield
-        finally:
-            self._stepping.reset(outer)
 
     @contextmanager
     def lent(

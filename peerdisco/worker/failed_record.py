@@ -24,6 +24,16 @@ ITEMS_MAX = 20
 """The most items that are shown of each list or dictionary in a record."""
 
 _ADDRESS = re.compile(r" at 0x[0-9a-f]+>")
+_SHORT = reprlib.Repr(
+    maxlevel=3,
+    maxstring=VALUE_CHARACTERS_MAX,
+    maxother=VALUE_CHARACTERS_MAX,
+    maxlong=VALUE_CHARACTERS_MAX,
+    maxlist=ITEMS_MAX,
+    maxtuple=ITEMS_MAX,
+    maxdict=ITEMS_MAX,
+    maxset=ITEMS_MAX,
+)
 
 
 def describe_record(
@@ -76,11 +86,7 @@ def _code_of(function: Any) -> object:
 
 def _format_value(value: object) -> str:
     """Format a value as one short line, without memory addresses, which differ between attempts."""
-    short = reprlib.Repr()
-    short.maxlevel = 3
-    short.maxstring = short.maxother = short.maxlong = VALUE_CHARACTERS_MAX
-    short.maxlist = short.maxtuple = short.maxdict = short.maxset = ITEMS_MAX
     if isinstance(value, bytes):
         value = value[: VALUE_CHARACTERS_MAX + 1]
-    text = without_addresses(" ".join(short.repr(value).splitlines()))
+    text = without_addresses(" ".join(_SHORT.repr(value).splitlines()))
     return text if len(text) <= VALUE_CHARACTERS_MAX else f"{text[:VALUE_CHARACTERS_MAX]}..."

@@ -15,6 +15,7 @@ import sysconfig
 import traceback
 import zlib
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -471,11 +472,9 @@ def as_data(error: BaseException) -> bytes:
     )
     for content in contents:
         data = LimitedBuffer(EXCEPTION_BYTES_MAX)
-        try:
+        with suppress(Exception):  # try again with less content
             pickle.Pickler(data, 5).dump((kind.__module__, kind.__qualname__, *content))
-        except Exception:  # noqa: S112 - try again with less content
-            continue
-        return data.getvalue()
+            return data.getvalue()
     return b""
 
 

@@ -103,8 +103,7 @@ def globalize(function: Any, names: dict[str, Any]) -> None:
 
 def hexhash(string: str | bytes) -> str:
     """Return the first two hexadecimal digits of the string's MD5 hash."""
-    data = string if isinstance(string, bytes) else string.encode()
-    return hashlib.md5(data, usedforsecurity=False).hexdigest()[:2]
+    return hashlib.md5(str_to_bytes(string), usedforsecurity=False).hexdigest()[:2]
 
 
 def format_size(num: float) -> str:

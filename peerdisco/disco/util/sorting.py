@@ -9,6 +9,7 @@ import os
 import pickle
 import re
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from itertools import islice
 from tempfile import TemporaryFile
 from typing import IO, Any, BinaryIO
@@ -128,9 +129,6 @@ def _pickle(element: Any) -> bytes:
 
 
 def _unpickle_all(file: IO[bytes]) -> Iterator[Any]:
-    with file:
+    with file, suppress(EOFError):
         while True:
-            try:
-                yield pickle.load(file)  # noqa: S301 - this process has written it
-            except EOFError:
-                return
+            yield pickle.load(file)  # noqa: S301 - this process has written it

@@ -12,6 +12,7 @@ import zlib
 from array import array
 from bisect import bisect_right
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import batched
 
 from peerdisco.spec.messages.bundle_messages import Member
 from peerdisco.spec.shuffle.moves import FileRange
@@ -113,7 +114,7 @@ class Merge:
         for reader in readers:
             sections = []
             outputs = []
-            for number, start, stop in _triples(self._blocks[reader]):
+            for number, start, stop in batched(self._blocks[reader], 3, strict=True):
                 index, (base, data) = self._indexes[number], read[number]
                 entries = index[start * ENTRY.size : stop * ENTRY.size]
                 sections.append(
@@ -133,7 +134,3 @@ class Merge:
                 pieces = []
                 count = 0
         yield pieces
-
-
-def _triples(numbers: Sequence[int]) -> Iterator[tuple[int, int, int]]:
-    return zip(numbers[::3], numbers[1::3], numbers[2::3], strict=True)

@@ -4,10 +4,10 @@ Each case is a task as a node would assign it, with its acceptable outcomes. For
 breaks the protocol, the result says which frame was wrong and what a node would do about it.
 """
 
-import os
 import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import chdir
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -89,14 +89,10 @@ def check(
     stage = [task["stage"], task.get("grouping", "split"), False]
     jobdict = {"prefix": "check", "owner": "", "worker": command, "scheduler": {}}
     jobfile = build_disco({**jobdict, "pipeline": [stage], "inputs": []}, files, {})
-    before = Path.cwd()
     for case in cases:
         with tempfile.TemporaryDirectory(prefix="peerdisco-check-") as directory:
             trial = _CaseRun(case, Path(directory).resolve(), {**files, "jobfile": jobfile})
-            try:
-                problem = trial.run(command, task, text, timeout_s)
-            finally:
-                os.chdir(before)
+            problem = trial.run(command, task, text, timeout_s)
         yield CaseResult(case, problem, tuple(trial.transcript))
 
 
@@ -117,7 +113,7 @@ class _CaseRun:
         served = self._data / "inputs"
         served.mkdir()
         (served / "text").write_bytes(text)
-        with serving(served) as server:
+        with serving(served) as server, chdir(self._home):
             places = (server.address, f"{file_url(served)}/")
             given = [
                 ForeignInput(
@@ -135,7 +131,6 @@ class _CaseRun:
             facts = {**common_task_fields(self._data, self._home, master), **task}
             conversation = _Recorded(facts, inputs, lambda _: None, outputs.append)
             self.transcript = conversation.transcript
-            os.chdir(self._home)
             worker = ForeignWorker(command, basic_environment(), own_group=True)
             end = time.monotonic() + timeout_s
             try:

@@ -57,10 +57,8 @@ class ForeignWorker:
         *,
         own_group: bool = False,
     ) -> None:
-        line = f"exec {command}"
-        output = subprocess.STDOUT
         self._process = start_shell(
-            line, environment, stderr=output, user=user, own_group=own_group
+            f"exec {command}", environment, stderr=subprocess.STDOUT, user=user, own_group=own_group
         )
         self._command = command
         self._own_group = own_group

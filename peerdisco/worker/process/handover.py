@@ -14,6 +14,7 @@ A pipe that closes without `ended` lost its writer, and with it the process.
 
 import os
 import socket
+from contextlib import suppress
 from typing import NamedTuple
 
 from peerdisco.spec.resources import Variables
@@ -93,10 +94,8 @@ def receive(control: socket.socket) -> tuple[ProcessRequest, Descriptors | None]
 
 def report_status(status: int, line: str) -> None:
     """Write a line to a process's status pipe, ignoring the error if the node has closed it."""
-    try:
+    with suppress(BrokenPipeError):
         os.write(status, f"{line}\n".encode())
-    except BrokenPipeError:
-        pass
 
 
 def _exactly(control: socket.socket, size: int) -> bytes:

@@ -18,9 +18,10 @@ from peerdisco.worker.process.children import Children
 from peerdisco.worker.process.environment import replace_environment, set_variables
 from peerdisco.worker.process.handover import SYSTEM_CANNOT_FORK, Descriptors, ProcessRequest
 from peerdisco.worker.process.libraries import libraries_of
+from peerdisco.worker.process.program import ProgramCache
 from peerdisco.worker.process.rehearsal import rehearse
 from peerdisco.worker.process.search_path import SearchPath
-from peerdisco.worker.process.template import run_alone
+from peerdisco.worker.process.task import run_tasks
 from peerdisco.worker.process.templates import Templates
 
 TASK_ROLE = "task"
@@ -82,10 +83,11 @@ class Parent:
         return bool(libraries_of(self._root / request.path).modules)
 
     def _start_first(self, request: ProcessRequest, descriptors: Descriptors) -> None:
+        """Fork the first task process of a job, which loads the functions without a template."""
         if self._children.fork(descriptors.status) is None:
             self._templates.close()
             set_variables(request.variables)
-            run_alone(self._root, descriptors)
+            run_tasks(self._root, ProgramCache(self._root), *descriptors.of_task)
         descriptors.close_of_task()
 
     def _start_fresh(self, request: ProcessRequest, descriptors: Descriptors) -> None:

@@ -59,7 +59,6 @@ from peerdisco.worker.messages import (
     SideResultWanted,
     Waiting,
     decode_request,
-    encode,
 )
 from peerdisco.worker.process.allocators import slack_bytes
 from peerdisco.worker.process.call_marks import CallMarks
@@ -76,7 +75,7 @@ from peerdisco.worker.process.subprocesses import pipe
 from peerdisco.worker.process.usage import time_imports, usage
 from peerdisco.worker.process.waits import WAITS
 from peerdisco.worker.service import Service
-from peerdisco_common.codec import LENGTH, decode
+from peerdisco_common.codec import LENGTH, decode, encode_frame
 
 if TYPE_CHECKING:
     from peerdisco.worker.process.event_loop import EventLoop
@@ -385,9 +384,8 @@ class _TaskProcess:
         self._write(response)
 
     def _write(self, response: Response) -> None:
-        frame = encode(response)
         with self._talking:
-            self._connection.sendall(LENGTH.pack(len(frame)) + frame)
+            self._connection.sendall(encode_frame(response))
 
     def _call(self, request: Response) -> bytes | None:
         """Send a request to the node, and return its response.

@@ -68,15 +68,8 @@ def run_template(root: Path, control: socket.socket, request: ProcessRequest) ->
     os._exit(0)
 
 
-def run_alone(root: Path, descriptors: Descriptors) -> NoReturn:
-    """Run as the first task process of a job, loading the job's functions without a template."""
-    functions = ProgramCache(root)
-    run_tasks(root, functions, *descriptors.of_task)
-
-
 def _start(root: Path, tasks: Children, functions: FunctionCache, descriptors: Descriptors) -> None:
-    is_parent = tasks.fork(descriptors.status) is not None
-    if not is_parent:
+    if tasks.fork(descriptors.status) is None:  # in the child
         run_tasks(root, functions, *descriptors.of_task)
     descriptors.close_of_task()
 
@@ -101,10 +94,8 @@ def _preload_imports(functions: Iterable[FunctionType]) -> None:
 def import_all(modules: Iterable[str]) -> None:
     """Import the modules that can be imported."""
     for name in dict.fromkeys(modules):
-        try:
+        with suppress(BaseException):  # the task raises it again, where the user can see it
             importlib.import_module(name)
-        except BaseException:  # noqa: S112 - the task raises it again, where the user can see it
-            continue
 
 
 def reason_not_to_fork() -> str:

@@ -185,7 +185,7 @@ class ProgramUnpickler(submodules.Unpickler):
         wrappers: dict[str, Callable[..., Any]] = {
             internals.MAKE_FUNCTION: self._function,
             internals.MAKE_CLASS: self._class,
-            internals.MAKE_ENUM: self._enum,
+            internals.MAKE_ENUM: self._class,
             internals.FILL_FUNCTION: self._fill_function,
             internals.FILL_CLASS: self._fill_class,
             internals.MAKE_MODULE: self._module,
@@ -238,8 +238,6 @@ class ProgramUnpickler(submodules.Unpickler):
         if kind.__module__ in self._own:
             self._definitions.defined(kind.__module__, kind)
         return kind
-
-    _enum = _class
 
     def _module(
         self, make: Callable[..., ModuleType], name: str, names: dict[str, Any]
