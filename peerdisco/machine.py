@@ -17,7 +17,7 @@ import sys
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol, override
 
 from peerdisco.messages import Environment, Library
 from peerdisco.spec.calls.remembered import MemoStore
@@ -264,9 +264,8 @@ type StartExporter = Callable[[int], AbstractAsyncContextManager[Exporter]]
 """Starts an exporter with a memory limit in bytes, for the duration of a block. Raises OSError."""
 
 
-def no_exporter(memory_bytes_max: int) -> AbstractAsyncContextManager[Exporter]:
+def no_exporter(_memory_bytes_max: int) -> AbstractAsyncContextManager[Exporter]:
     """Always raise OSError, on a machine that cannot start processes for previews or downloads."""
-    del memory_bytes_max
     raise OSError("this node does not serve previews or downloads")
 
 
@@ -386,7 +385,7 @@ class Environments(Protocol):
         """Return the status of each environment that is being prepared or ready for workers."""
 
 
-class NoEnvironments:
+class NoEnvironments(Environments):
     """An `Environments` that builds nothing, and refuses every request with `reason`."""
 
     def __init__(self, reason: str = "this node does not build environments") -> None:
@@ -395,10 +394,10 @@ class NoEnvironments:
     async def run(self) -> None:
         pass
 
+    @override
     def prepare(
         self, environment: Environment, read_blob: ReadBlob, on_progress: OnProgress
     ) -> AbstractAsyncContextManager[Prepared]:
-        del environment, read_blob, on_progress
         raise NoEnvironment(self._reason)
 
     def states(self) -> Sequence[EnvironmentState]:
@@ -547,7 +546,7 @@ class Movers(Protocol):
         """
 
 
-class NoMovers:
+class NoMovers(Movers):
     """A `Movers` without data transfer processes, so callers transfer all data themselves."""
 
     bytes_min = sys.maxsize
@@ -555,10 +554,11 @@ class NoMovers:
     def running(self) -> AbstractAsyncContextManager[None]:
         return nullcontext()
 
+    @override
     def takes(self, client: asyncio.Transport) -> bool:
-        del client
         return False
 
+    @override
     async def copy(
         self,
         node: str,
@@ -566,35 +566,34 @@ class NoMovers:
         target: FileWriter | asyncio.Transport | None,
         hashes: Sequence[bytes] = (),
     ) -> AsyncGenerator[int]:
-        del node, ranges, target, hashes
         yield 0
 
+    @override
     async def hash(self, ranges: Sequence[FileRange]) -> bytes:
-        del ranges
         return b""
 
+    @override
     async def receive(
         self, client: asyncio.Transport, head: bytes, size: int, file: FileWriter
     ) -> AsyncGenerator[Written | bytes]:
-        del client, size, file
         yield head
 
+    @override
     async def fetch(self, wanted: WebRange, file: FileWriter) -> AsyncGenerator[int]:
-        del wanted, file
         yield 0
 
+    @override
     async def merge(
         self, members: Sequence[Member], starts: Sequence[int], file: FileWriter
     ) -> bytes | None:
-        del members, starts, file
         return None
 
+    @override
     def serve(self, peer: str, descriptor: int) -> None:
-        del peer, descriptor
         raise OSError("this node has no data transfer processes")
 
+    @override
     def relay(self, client: int, daemon: int) -> None:
-        del client, daemon
         raise OSError("this node has no data transfer processes")
 
 
@@ -705,7 +704,7 @@ class Log(Protocol):
         """Return how many lines could not be written to standard error."""
 
 
-class NoLog:
+class NoLog(Log):
     """A `Log` that keeps nothing, for a node that does not control its process's logging."""
 
     def recent(self) -> Sequence[LogLine]:
@@ -714,8 +713,9 @@ class NoLog:
     def count_dropped(self) -> int:
         return 0
 
+    @override
     def name_node(self, node: str, name: str) -> None:
-        del node, name
+        pass
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,5 +1,7 @@
 """Prints the short help of the `peerdisco` command. `--help-all` prints the complete help."""
 
+from typing import override
+
 import click
 
 from peerdisco.cli.configuration import ConfiguredGroup
@@ -36,8 +38,8 @@ class RootGroup(ConfiguredGroup):
         formatter.write_paragraph()
         formatter.write_text("`peerdisco --help-all` shows all options, and shell completion.")
 
+    @override
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        del ctx
         summaries = self.summarize_commands()
         width = max(map(len, summaries))
         listed = {name for names in HEADINGS.values() for name in names}

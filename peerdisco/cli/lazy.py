@@ -7,7 +7,7 @@ message on standard error and its exit code; an OSError, with the system's messa
 
 from collections.abc import Mapping
 from importlib import import_module
-from typing import Any
+from typing import Any, override
 
 import click
 
@@ -79,9 +79,9 @@ class LazyGroup(Group):
         self._aliases = aliases
         self._replaced = replaced
 
+    @override
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the built-in commands in their order, followed by those from entry points."""
-        del ctx
         return [*self._lazy, *sorted(set(self._plugins()) - set(self._lazy))]
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:

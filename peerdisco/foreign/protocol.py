@@ -184,8 +184,7 @@ class Conversation:
         self.pid = given["pid"]
         return _OK
 
-    def _on_task(self, frame: WorkerFrame, payload: Any) -> bytes:
-        del frame, payload
+    def _on_task(self, _frame: WorkerFrame, _payload: Any) -> bytes:
         return encode_frame("TASK", self._task)
 
     def _on_input(self, frame: WorkerFrame, payload: Any) -> bytes:
@@ -231,8 +230,7 @@ class Conversation:
                 return encode_frame("RETRY", others) if others else encode_frame("FAIL")
         raise _invalid(frame, "[0,[0]]: the id of an input, and those of its replicas that failed")
 
-    def _on_message(self, frame: WorkerFrame, payload: Any) -> bytes:
-        del frame
+    def _on_message(self, _frame: WorkerFrame, payload: Any) -> bytes:
         self._report(payload)
         return _OK
 
@@ -253,17 +251,14 @@ class Conversation:
                 return _OK
         raise _invalid(frame, '[0,"path",123]: label, location and size')
 
-    def _on_done(self, frame: WorkerFrame, payload: Any) -> bytes:
-        del frame, payload
+    def _on_done(self, _frame: WorkerFrame, _payload: Any) -> bytes:
         self.done = True
         return b""
 
-    def _on_error(self, frame: WorkerFrame, payload: Any) -> bytes:
-        del frame
+    def _on_error(self, _frame: WorkerFrame, payload: Any) -> bytes:
         raise WorkerError(_shorten(payload))
 
-    def _on_fatal(self, frame: WorkerFrame, payload: Any) -> bytes:
-        del frame
+    def _on_fatal(self, _frame: WorkerFrame, payload: Any) -> bytes:
         raise WorkerFatal(_shorten(payload))
 
 

@@ -3,10 +3,12 @@
 import ssl
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import override
 
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from peerdisco.host.tls_contexts import create_context, create_peer_context
+from peerdisco.machine import TransportSecurity
 from peerdisco.security.certificates import (
     authority_certificate,
     browser_chain,
@@ -21,8 +23,8 @@ from peerdisco_common.bounded import BoundedDict
 IDENTITIES_MAX = 4096
 
 
-class MutualTls:
-    """Authenticates real nodes to each other with mutual TLS. Implements `TransportSecurity`.
+class MutualTls(TransportSecurity):
+    """Authenticates real nodes to each other with mutual TLS.
 
     Args:
         secret: The cluster secret, from which the certificate authority is derived.
@@ -67,13 +69,13 @@ class MutualTls:
         context.sni_callback = select_context
         return context
 
+    @override
     def request_headers(self, server: str) -> Mapping[str, str]:
         """Return no HTTP headers, because this node's TLS certificate already identifies it."""
-        del server
         return {}
 
+    @override
     def identify(self, headers: Mapping[str, str], connection: ssl.SSLObject | None) -> str | None:
-        del headers
         certificate = connection.getpeercert(binary_form=True) if connection else None
         if certificate is None:
             return None

@@ -7,6 +7,7 @@ from importlib.abc import Loader, MetaPathFinder
 from importlib.machinery import ModuleSpec
 from importlib.util import find_spec
 from types import ModuleType
+from typing import override
 
 DISCO = "disco"
 SCHEMES = f"{DISCO}.schemes"
@@ -19,10 +20,10 @@ class DiscoFinder(MetaPathFinder, Loader):
     def __init__(self) -> None:
         self._specs: dict[str, ModuleSpec | None] = {}
 
+    @override
     def find_spec(
         self, fullname: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        del path, target
         is_ours = fullname.partition(".")[0] == DISCO and find_spec(_real_name(fullname))
         return ModuleSpec(fullname, self) if is_ours else None
 

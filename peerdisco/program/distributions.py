@@ -183,12 +183,11 @@ def _find_owner(module: str, file: str, folder: str, stamp: int) -> Distribution
 
 
 @functools.lru_cache(LOOKUPS_REMEMBERED_MAX)
-def _list_metadata(folder: str, stamp: int) -> dict[str, list[str]]:
+def _list_metadata(folder: str, _stamp: int) -> dict[str, list[str]]:
     """List a folder's metadata entries by distribution name, the newest last.
 
-    `stamp` is the folder's `stamp_of`, and only serves to invalidate the cache.
+    `_stamp` is the folder's `stamp_of`, and only serves to invalidate the cache.
     """
-    del stamp
     entries: dict[str, list[str]] = {}
     with suppress(OSError, ValueError):
         for entry in sorted(os.listdir(folder or os.curdir)):

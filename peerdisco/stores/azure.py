@@ -8,7 +8,7 @@ mistaken for a file.
 
 from contextlib import suppress
 from http import HTTPStatus
-from typing import Any
+from typing import Any, override
 
 from peerdisco.stores.copies import copy_pauses
 from peerdisco.stores.objects import ObjectStore
@@ -21,12 +21,12 @@ WHOLE = (None, "success")
 class AzureStore(ObjectStore):
     """A container of Azure's Blob Storage, reached through adlfs."""
 
+    @override
     async def _copy(self, source: str, target: str, scratch: str) -> str:
         """Copy a blob, unless another attempt at the same move has already created the target.
 
         A second copy would empty the target again, and fail when that attempt deletes the source.
         """
-        del scratch
         from azure.core import MatchConditions
 
         blob = self._blob(self._path(target))

@@ -76,12 +76,11 @@ def task_for(request: RunTask, functions: Functions, files: Files, foreign: Task
     return kind(request, functions, files)
 
 
-def no_foreign_task(request: RunTask, functions: Functions, files: Files) -> Task:
+def no_foreign_task(request: RunTask, _functions: Functions, _files: Files) -> Task:
     """Raise BadFunctions, because this process cannot start workers in other languages.
 
     This is the `TaskKind` of a process that cannot start programs.
     """
-    del functions, files
     raise BadFunctions(
         f"job {request.assignment.job} uses an external worker program, which this process cannot "
         "start"

@@ -288,9 +288,8 @@ class BlobService:
                     yield
         _check(not missing, "the mover stopped")
 
-    async def _get(self, peer: NodeId, body: bytes) -> AsyncIterator[bytes]:
+    async def _get(self, _peer: NodeId, body: bytes) -> AsyncIterator[bytes]:
         """Stream a blob's header and requested chunks to a peer. An error aborts the stream."""
-        del peer
         request = decode(body, Get)
         chunks = self._blob_store.chunk_list(request.id)
         if chunks is None:

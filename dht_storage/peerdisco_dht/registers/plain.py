@@ -1,7 +1,9 @@
 """The actions of a plain register, whose content is opaque bytes."""
 
+from typing import override
+
 from peerdisco_common.codec import BadMessage, Message, decode
-from peerdisco_dht.registers.value import Change, Decision, NoChange, Refuse, is_past
+from peerdisco_dht.registers.value import Change, Decision, Kind, NoChange, Refuse, is_past
 
 VALUE_BYTES_MAX = 1 << 20
 
@@ -29,7 +31,7 @@ class Delete(Message, frozen=True, array_like=True, tag="delete"):
 Action = Create | CompareAndSet | Delete
 
 
-class PlainKind:
+class PlainKind(Kind):
     """Applies create, compare-and-set and delete actions to a key whose value is opaque bytes."""
 
     def load(self, data: bytes) -> object:
@@ -39,13 +41,13 @@ class PlainKind:
         assert isinstance(content, bytes)
         return content
 
+    @override
     def is_hidden(self, content: object) -> bool:
-        del content
         return False
 
+    @override
     def first_version(self, forgotten: int) -> int:
         """Return 0, so that a new key starts at version 1 even if its name was used before."""
-        del forgotten
         return 0
 
     def apply(self, content: object | None, version: int, action: bytes) -> Decision:

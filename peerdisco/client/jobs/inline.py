@@ -16,10 +16,11 @@ from contextlib import contextmanager
 from functools import partial
 from itertools import count
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, override
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, JobError, NotFound
+from peerdisco.client.jobs.future import JobHost
 from peerdisco.client.jobs.output import check_output, store_parts
 from peerdisco.client.jobs.packing import build_pack
 from peerdisco.client.jobs.planning import plan_job
@@ -79,7 +80,7 @@ type Outputs = dict[tuple[int, int], list[Input]]
 """The outputs of a stage, by task number and label."""
 
 
-class InlineJob:
+class InlineJob(JobHost):
     """Runs a whole job in this process, one task at a time, and then acts as the job's `JobHost`.
 
     With `is_discreet`, tasks have no visible effect on the program: they do not change its working
@@ -117,23 +118,23 @@ class InlineJob:
         except TooManyBadRecords as error:
             raise JobError(name, "\n".join([str(error), *error.__notes__])) from error.__cause__
 
+    @override
     def job(
         self, name: str, *, since: int = 0, wait_s: float = 0.0, patience_s: float = math.inf
     ) -> JobView:
-        del name, since, wait_s, patience_s
         return self._view
 
+    @override
     def events(self, name: str, *, after: int = 0) -> tuple[EventView, ...]:
         """Return no events: the tasks print to this process's own streams."""
-        del name, after
         return ()
 
+    @override
     def bad_records(self, name: str) -> BadRecordList:
-        del name
         return self._bad_records
 
+    @override
     def stage_outputs(self, name: str, stage: int) -> tuple[str, ...]:
-        del name
         return tuple(self._outputs[stage])
 
     ready_outputs = stage_outputs

@@ -94,9 +94,8 @@ def _without_tokens(inputs: Any) -> Any:
     return split_token(inputs)[0] if isinstance(inputs, str) else inputs
 
 
-def _init(interface: Any, params: Any) -> list[int]:
+def _init(_interface: Any, _params: Any) -> list[int]:
     """Create a task's state: the list of labels that have been processed."""
-    del interface, params
     return []
 
 

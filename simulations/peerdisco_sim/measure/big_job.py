@@ -9,6 +9,7 @@ modelled (`shuffle.py`).
 
 import zlib
 from collections.abc import Callable, Generator, Iterable
+from typing import override
 
 import msgspec
 
@@ -32,7 +33,7 @@ from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.files import SimFiles
 from peerdisco_sim.world.machine import sim_machine
 from peerdisco_sim.world.node import SimNode
-from peerdisco_sim.world.processes import ServiceFactory, WorkerCosts
+from peerdisco_sim.world.processes import ServiceFactory, WorkerCosts, WorkerService
 from peerdisco_sim.world.world import World
 
 JOB = "big@measured"
@@ -109,17 +110,17 @@ class Measurements(msgspec.Struct, frozen=True):
     coordinator_mb: float = 0.0
 
 
-class Sleeper:
+class Sleeper(WorkerService):
     """A worker whose tasks take time but run no code."""
 
     done = encode(Completed(Finished(()), again=True))
 
-    def __init__(self, files: SimFiles) -> None:
-        del files
+    def __init__(self, _files: SimFiles) -> None:
+        pass
 
+    @override
     def handle(self, frame: bytes) -> Generator[bytes, bytes | None]:
         """Respond immediately, because the simulated process adds the task's duration."""
-        del frame
         yield self.done
 
 

@@ -13,7 +13,9 @@ import hashlib
 import hmac
 import ssl
 from collections.abc import Mapping, Sequence
+from typing import override
 
+from peerdisco.machine import TransportSecurity
 from peerdisco.security.certificates import host_name
 from peerdisco.security.names import ANY_NODE
 from peerdisco.security.secrets import ClusterSecret, node_id_of_private
@@ -24,7 +26,7 @@ SERVER_HEADER = "X-Peerdisco-Server"
 PROOFS_MAX = 1024
 
 
-class PlaintextSecurity:
+class PlaintextSecurity(TransportSecurity):
     """The `peerdisco.machine.TransportSecurity` of simulated nodes."""
 
     def __init__(self, secret: bytes, private_key: bytes) -> None:
@@ -49,13 +51,13 @@ class PlaintextSecurity:
         """
         return {**self._headers, SERVER_HEADER: server}
 
+    @override
     def identify(self, headers: Mapping[str, str], connection: ssl.SSLObject | None) -> str | None:
         """Authenticate a request, and return the ID of the node that sent it.
 
         Returns None if the proof of membership is invalid, or if the request was meant for another
         node.
         """
-        del connection
         if headers.get(SERVER_HEADER) not in (host_name(self._me), ANY_NODE):
             return None
         node = headers.get(NODE_HEADER, "")

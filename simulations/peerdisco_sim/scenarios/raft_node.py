@@ -11,6 +11,7 @@ import asyncio
 import itertools
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import override
 
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_election import Dropped, Group, Groups, Network, NotLeader, RaftConfig, Unknown
@@ -260,8 +261,8 @@ class _Link(_Framed):
         for frame in waiting:
             self.write_frame(frame)
 
+    @override
     def connection_lost(self, exc: Exception | None) -> None:
-        del exc
         self.transport = None
         self.lost.set()
 

@@ -8,8 +8,9 @@ fails to build on n1.
 import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
+from typing import override
 
-from peerdisco.machine import NoEnvironment, OnProgress, Prepared, Processes, ReadBlob
+from peerdisco.machine import Environments, NoEnvironment, OnProgress, Prepared, Processes, ReadBlob
 from peerdisco.messages import Environment, Library
 from peerdisco_sim.world.node import SimNode
 
@@ -22,7 +23,7 @@ BUILD_STEP_S = (0.1, 0.1, 1.0, 6.0)
 BUILD_STEPS = ("Creating the environment", "Installing its packages")
 
 
-class SimInstallation:
+class SimInstallation(Environments):
     """Simulates the libraries and Python environments that are installed on a node.
 
     It implements both `Installation` and `Environments`, and lasts for one boot.
@@ -50,10 +51,10 @@ class SimInstallation:
         pass
 
     @asynccontextmanager
+    @override
     async def prepare(
         self, environment: Environment, read_blob: ReadBlob, on_progress: OnProgress
     ) -> AsyncIterator[Prepared]:
-        del read_blob
         pins = [line.split()[0].partition("==") for line in environment.lock.splitlines()]
         if environment.lock not in self._built:
             for step in BUILD_STEPS:

@@ -14,7 +14,7 @@ import socket
 import ssl as ssl_module
 from asyncio import base_events, sslproto
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn, override
 
 from peerdisco_sim.network import addresses
 from peerdisco_sim.network.handshake import Dial, Listener
@@ -122,11 +122,11 @@ class NodeLoop(base_events.BaseEventLoop):
     def create_future(self) -> asyncio.Future[Any]:
         return SimFuture(loop=self)
 
+    @override
     def run_in_executor[T](  # type: ignore[override]  # typeshed's variadic signature
         self, executor: Any, func: Callable[..., T], *args: Any
     ) -> asyncio.Future[T]:
         """Run the function on this thread after a short delay, as threads are not simulated."""
-        del executor
         future: asyncio.Future[T] = self.create_future()
         context = contextvars.copy_context()
         delay = self._executor_delays.uniform(_EXECUTOR_S_MIN, _EXECUTOR_S_MAX)
@@ -183,9 +183,9 @@ class NodeLoop(base_events.BaseEventLoop):
         """Raise EscapedSimulation, because only the world may run a node's loop."""
         self.world.escaped("loop.run_forever")
 
+    @override
     def run_until_complete(self, future: Any) -> NoReturn:
         """Raise EscapedSimulation, because only the world may run a node's loop."""
-        del future
         self.world.escaped("loop.run_until_complete")
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
@@ -198,26 +198,26 @@ class NodeLoop(base_events.BaseEventLoop):
 
     # -- names and sockets -------------------------------------------------------------------
 
+    @override
     async def getaddrinfo(
         self,
         host: Any,
         port: Any,
         *,
         family: int = 0,
-        type: int = 0,  # noqa: A002 - asyncio's signature
+        type: int = 0,
         proto: int = 0,
         flags: int = 0,
     ) -> list[tuple[Any, ...]]:
         """Resolve a node name, an IPv4 literal or `localhost` to a simulated address."""
-        del family, flags
         await asyncio.sleep(0)
         ip = addresses.resolve(self.world, host)
         kind = socket.SocketKind(type or socket.SOCK_STREAM)
         return [(socket.AF_INET, kind, proto, "", (ip, int(port or 0)))]
 
+    @override
     async def getnameinfo(self, sockaddr: Any, flags: int = 0) -> tuple[str, str]:
         """Return the numeric address and port: the world has no reverse lookup."""
-        del flags
         return str(sockaddr[0]), str(sockaddr[1])
 
     async def sock_connect(self, sock: Any, address: Any) -> None:
