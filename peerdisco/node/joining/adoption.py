@@ -77,12 +77,9 @@ async def finish_adoption(machine: Machine) -> None:
             await _clear(store)
         finally:
             await store.close()
-    await disk.remove(ROSTER_PATH)
-    await disk.remove(FORGOTTEN_PATH)
-    await disk.remove(JOINED_PATH)
-    # Machines cloned from one image would otherwise all have the same node id.
-    await disk.remove(KEY_PATH)
-    await disk.remove(GENERATION_PATH)
+    # The key is removed, because machines cloned from one image would all have the same node id.
+    for path in (ROSTER_PATH, FORGOTTEN_PATH, JOINED_PATH, KEY_PATH, GENERATION_PATH):
+        await disk.remove(path)
     await disk.write(SEEDS_PATH, encode(Seeds(intent.seeds)))
     await save_secret(disk, ClusterSecret(intent.secret))
     await disk.remove(INTENT_PATH)

@@ -10,9 +10,10 @@ import logging
 from collections.abc import Callable
 
 from peerdisco.machine import Disk
+from peerdisco.node.saved_files import read_saved
 from peerdisco.node.status.facts import FACTS_KEY, facts_of
 from peerdisco_common.bounded import BoundedDict
-from peerdisco_common.codec import BadMessage, Message, decode, encode
+from peerdisco_common.codec import Message, encode
 from peerdisco_dht import Layout
 from peerdisco_gossip import MemberChanged, Membership
 
@@ -43,16 +44,15 @@ class Names:
         membership.subscribe(self._on_member)
 
     def of(self, node: str) -> str:
-        """Return a node's display name, or the start of its ID if the name is unknown."""
+        """Return a node's display name, or the start of its ID if the name is unknown.
+
+        The empty ID, which stands for no node, has an empty name.
+        """
         return self._look_up(node) or node[:8]
 
     async def load(self) -> None:
-        if await self._disk.size(PATH) is None:
-            return
-        try:
-            self._saved = decode(await self._disk.read(PATH), SavedNames).names
-        except BadMessage as error:
-            logger.warning("names_unreadable path=%s error=%s", PATH, error)
+        if saved := await read_saved(self._disk, PATH, SavedNames, logger, "names_unreadable"):
+            self._saved = saved.names
 
     async def run(self) -> None:
         """Save the storage nodes' display names whenever they change, until cancelled."""
@@ -76,8 +76,7 @@ class Names:
     def _look_up(self, node: str) -> str:
         if name := self._recent.get(node):
             return name
-        member = self._membership.member(node)
-        name = facts_of(member.metadata.get(FACTS_KEY)).name if member else ""
+        name = facts_of(self._membership.metadata_of(node, FACTS_KEY)).name
         return name or self._saved.get(node, "")
 
     def _on_member(self, change: MemberChanged) -> None:

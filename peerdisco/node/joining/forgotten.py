@@ -8,9 +8,10 @@ import contextlib
 import logging
 
 from peerdisco.machine import Disk
+from peerdisco.node.saved_files import read_saved
 from peerdisco.node.status.facts import is_drained
 from peerdisco_common.addresses import Address
-from peerdisco_common.codec import BadMessage, decode, encode
+from peerdisco_common.codec import encode
 from peerdisco_gossip import Membership, MemberState, addresses_in
 
 logger = logging.getLogger(__name__)
@@ -63,10 +64,7 @@ class ForgottenAddresses:
 
 async def read_forgotten(disk: Disk) -> tuple[Address, ...]:
     """Return the forgotten addresses that a node has saved."""
-    if await disk.size(FORGOTTEN_PATH) is None:
-        return ()
-    try:
-        return decode(await disk.read(FORGOTTEN_PATH), tuple[Address, ...])
-    except BadMessage as error:
-        logger.warning("forgotten_addresses_unreadable path=%s error=%s", FORGOTTEN_PATH, error)
-        return ()
+    saved = await read_saved(
+        disk, FORGOTTEN_PATH, tuple[Address, ...], logger, "forgotten_addresses_unreadable"
+    )
+    return saved or ()

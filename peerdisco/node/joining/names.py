@@ -7,6 +7,7 @@ import asyncio
 import ipaddress
 import socket
 from collections.abc import Iterable
+from contextlib import suppress
 
 from peerdisco_common.addresses import Address, is_ip_address
 
@@ -34,8 +35,6 @@ async def resolve_all(seeds: Iterable[Address]) -> list[Address]:
     """Return the IP addresses of all seeds, and skip any name that cannot be resolved."""
     numeric: list[Address] = []
     for seed in seeds:
-        try:
+        with suppress(OSError):
             numeric += await resolve(seed)
-        except OSError:
-            continue
     return list(dict.fromkeys(numeric))

@@ -17,9 +17,10 @@ from peerdisco.node.joining.forgotten import ForgottenAddresses
 from peerdisco.node.joining.joining import JOIN_TIMEOUT_S
 from peerdisco.node.joining.names import resolve_all
 from peerdisco.node.joining.reachability import Reachability
+from peerdisco.node.saved_files import read_saved
 from peerdisco_common.addresses import Address, format_address, is_ip_address
 from peerdisco_common.background import loop_time
-from peerdisco_common.codec import BadMessage, Message, decode, encode
+from peerdisco_common.codec import BadMessage, Message, encode
 from peerdisco_gossip import Membership, MemberState, addresses_in
 
 logger = logging.getLogger(__name__)
@@ -184,13 +185,8 @@ class SeedJoiner:
 
 
 async def _read_seeds(disk: Disk) -> tuple[Address, ...]:
-    if await disk.size(SEEDS_PATH) is None:
-        return ()
-    try:
-        return decode(await disk.read(SEEDS_PATH), Seeds).addresses
-    except BadMessage as error:
-        logger.warning("seeds_unreadable path=%s error=%s", SEEDS_PATH, error)
-        return ()
+    saved = await read_saved(disk, SEEDS_PATH, Seeds, logger, "seeds_unreadable")
+    return saved.addresses if saved else ()
 
 
 async def known_addresses(disk: Disk) -> list[Address]:

@@ -16,8 +16,10 @@ from collections.abc import Callable, Sequence
 
 from peerdisco.machine import Disk
 from peerdisco.node.peers import Peers
+from peerdisco.node.saved_files import read_saved
 from peerdisco.node.status.facts import name_of
-from peerdisco_common.codec import BadMessage, Message, decode, encode
+from peerdisco_common.background import loop_time
+from peerdisco_common.codec import Message, decode, decode_or, encode
 from peerdisco_common.display import few
 from peerdisco_gossip import Member, Membership, MemberState
 
@@ -105,12 +107,8 @@ class Pauses:
 
     async def load(self) -> None:
         """Stop accepting tasks if this node was saved as paused before it restarted."""
-        if await self._disk.size(PATH) is None:
-            return
-        try:
-            self._set_pause(decode(await self._disk.read(PATH), Pause))
-        except BadMessage as error:
-            logger.warning("pause_unreadable path=%s error=%s", PATH, error)
+        if pause := await read_saved(self._disk, PATH, Pause, logger, "pause_unreadable"):
+            self._set_pause(pause)
 
     async def run(self) -> None:
         """Periodically make sure that not too many nodes have paused themselves.
@@ -225,10 +223,8 @@ class Pauses:
 
 async def wait_for_gossip(is_known: Callable[[], bool]) -> None:
     """Wait until `is_known` reports that gossip has delivered a change, or until a timeout."""
-    deadline = asyncio.get_running_loop().time() + GOSSIP_TIMEOUT_S
-    while not is_known():
-        if asyncio.get_running_loop().time() >= deadline:
-            return
+    deadline = loop_time() + GOSSIP_TIMEOUT_S
+    while not is_known() and loop_time() < deadline:  # noqa: ASYNC110 - gossip sets no event
         await asyncio.sleep(CHECK_INTERVAL_S / 40)
 
 
@@ -239,10 +235,9 @@ def pause_of(member: Member) -> Pause | None:
 
 @functools.lru_cache(PAUSES_CACHED_MAX)  # Pauses are read constantly.
 def _decode_pause(value: bytes) -> Pause | None:
-    try:
-        return decode(value, Pause) if value else None
-    except BadMessage:  # A later release wrote the value, but the node is still paused.
-        return Pause("for a reason that this version cannot read", 0.0)
+    # If a later release wrote the value, the node is still paused.
+    unreadable = Pause("for a reason that this version cannot read", 0.0)
+    return decode_or(value, Pause, unreadable) if value else None
 
 
 def warn_of_paused_nodes(living: Sequence[Member]) -> tuple[str, ...]:

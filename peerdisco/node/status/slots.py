@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable
 
 from peerdisco.machine import Disk
 from peerdisco.node.peers import Peers
+from peerdisco.node.saved_files import read_saved
 from peerdisco.node.status.facts import FACTS_KEY, facts_of
 from peerdisco.node.status.pauses import CALL_TIMEOUT_S, wait_for_gossip
 from peerdisco_common.codec import BadMessage, Message, decode, encode
@@ -65,12 +66,8 @@ class Slots:
 
     async def load(self) -> None:
         """Restore the saved number of slots, unless the option `--slots` has changed."""
-        if await self._disk.size(PATH) is None:
-            return
-        try:
-            saved = decode(await self._disk.read(PATH), SavedSlots)
-        except BadMessage as error:
-            logger.warning("slots_unreadable path=%s error=%s", PATH, error)
+        saved = await read_saved(self._disk, PATH, SavedSlots, logger, "slots_unreadable")
+        if saved is None:
             return
         if saved.started_with == self._started_with:
             await self._set_count(saved.slots)
@@ -86,8 +83,7 @@ class Slots:
         await wait_for_gossip(lambda: self._read_announced(node) == slots)
 
     def _read_announced(self, node: str) -> int:
-        member = self._membership.member(node)
-        return 0 if member is None else facts_of(member.metadata.get(FACTS_KEY)).slots
+        return facts_of(self._membership.metadata_of(node, FACTS_KEY)).slots
 
     async def _on_order(self, _peer: str, body: bytes) -> bytes:
         slots = decode(body, SlotsOrder).slots

@@ -65,6 +65,9 @@ class Part:
     def serve(self, method, handler):
         self.cluster.handlers[self.name][method] = handler
 
+    def metadata_of(self, node, key):
+        return self.cluster.told[node].get(key)
+
     def set_metadata(self, key, value):
         self.cluster.told[self.name] = {**self.cluster.told[self.name], key: value}
 
