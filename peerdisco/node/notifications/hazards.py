@@ -7,13 +7,12 @@ then report them in `peerdisco status` without a request.
 import asyncio
 import math
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 
 from peerdisco import jobpack
 from peerdisco.node.access.secret_store import SecretStore
 from peerdisco.node.notifications.outbox import Report
 from peerdisco.node.schedules.scheduler import Scheduler
-from peerdisco_common.codec import BadMessage, Message, decode, encode
+from peerdisco_common.codec import Message, decode_or, encode
 from peerdisco_common.display import few
 from peerdisco_common.rest.webhook import Event
 from peerdisco_gossip import Member
@@ -40,9 +39,8 @@ def list_hazards(
     The nodes in `low_disks` are nearly full, and the nodes in `other_side` have split off.
     """
     announced = Hazards()
-    for value in filter(None, (member.metadata.get(KEY) for member in living)):
-        with suppress(BadMessage):
-            announced = decode(value, Hazards)
+    for member in living:
+        announced = decode_or(member.metadata.get(KEY), Hazards, announced)
     details = {
         Event.CLUSTER_SPLIT: few(other_side) if other_side else "",
         Event.DISK_LOW: few(low_disks) if low_disks else "",

@@ -31,16 +31,3 @@ class Handlers:
         self.early_method = ""
         self.is_refused: Callable[[str, str], bool] = lambda _sender, _method: False
         """Returns True if a sender must not use a method, which is "" except in a call."""
-
-    def serve(self, method: str, handler: CallHandler) -> None:
-        assert method not in self.calls, f"{method} already has a handler"
-        self.calls[method] = handler
-
-    def serve_fetch(self, method: str, handler: FetchHandler) -> None:
-        """Register the async generator that streams the responses to requests for `method`."""
-        assert method not in self.fetches, f"{method} already has a handler"
-        self.fetches[method] = handler
-
-    def serve_push(self, method: str, handler: PushHandler) -> None:
-        assert method not in self.pushes, f"{method} already has a handler"
-        self.pushes[method] = handler

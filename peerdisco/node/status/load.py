@@ -9,10 +9,11 @@ import asyncio
 import contextlib
 import math
 from collections.abc import Callable, Sequence
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from msgspec.structs import asdict, replace
 
+from peerdisco.node.runner import Runner
 from peerdisco.node.status.facts import LOAD_KEY, NodeLoad, NodeUse, load_of
 from peerdisco.spec.resources import Reserved
 from peerdisco_common.addresses import Address
@@ -46,14 +47,6 @@ The number is -1 if the groups have lost their majority.
 """
 
 
-class TaskCounts(Protocol):
-    """Reports the ended attempts of this node's task runner."""
-
-    @property
-    def ended(self) -> tuple[int, int, int]:
-        """How many task attempts have succeeded, failed transiently, and failed permanently."""
-
-
 class PolledLoad(NamedTuple):
     """A node's response to a direct request for its current load.
 
@@ -74,7 +67,7 @@ class Loads:
         me: str,
         membership: Membership,
         datagrams: Datagrams,
-        runner: TaskCounts,
+        runner: Runner,
         taken: Callable[[], Reserved],
         storage: Storage,
         weakest: Callable[[], Weakest],

@@ -1,9 +1,8 @@
 """Encodes alerts about schedules, which the node that runs the schedules spreads by gossip."""
 
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 
-from peerdisco_common.codec import BadMessage, Message, decode, encode
+from peerdisco_common.codec import Message, decode_or, encode
 from peerdisco_common.display import few
 from peerdisco_gossip import Member
 
@@ -61,7 +60,5 @@ def encode_alerts(
 
 def find_alerts(living: Iterable[Member]) -> ScheduleAlerts:
     """Return the alerts about schedules that any of these nodes has announced."""
-    for value in filter(None, (member.metadata.get(KEY) for member in living)):
-        with suppress(BadMessage):
-            return decode(value, ScheduleAlerts)
-    return ScheduleAlerts()
+    announced = (decode_or(member.metadata.get(KEY), ScheduleAlerts, None) for member in living)
+    return next(filter(None, announced), ScheduleAlerts())

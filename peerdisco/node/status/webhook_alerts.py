@@ -1,9 +1,8 @@
 """Encodes the counts of undelivered notifications, which their sender spreads by gossip."""
 
 from collections.abc import Iterable
-from contextlib import suppress
 
-from peerdisco_common.codec import BadMessage, Message, decode, encode
+from peerdisco_common.codec import Message, decode_or, encode
 from peerdisco_common.plural import plural
 from peerdisco_gossip import Member
 
@@ -38,7 +37,5 @@ def encode_undelivered(failing: int, dropped: int, error: str) -> bytes:
 
 def find_undelivered(living: Iterable[Member]) -> Undelivered:
     """Return the counts of undelivered notifications that any of these nodes has announced."""
-    for value in filter(None, (member.metadata.get(KEY) for member in living)):
-        with suppress(BadMessage):
-            return decode(value, Undelivered)
-    return Undelivered()
+    announced = (decode_or(member.metadata.get(KEY), Undelivered, None) for member in living)
+    return next(filter(None, announced), Undelivered())
