@@ -28,19 +28,23 @@ async def open_blob(blobs: Blobs, blob: str, downloads: Downloads, name: str) ->
 
     Raises blob storage errors and OSError.
     """
-
-    async def source(offset: int, size: int) -> AsyncGenerator[bytes]:
-        async with blobs.get(blob, offset=offset, size=size) as pieces:
-            async for piece in pieces:
-                yield piece
-
     async with blobs.open(blob) as reader:
         if reader.size < BLOB_BYTES_MIN:
             async with downloads.spool.creating(name) as file:
                 await _copy(reader, file)
             return file
+    source = partial(stream_blob, blobs, blob)
     copy = partial(copy_blob, blobs, blob)
     return downloads.add_file(reader.size, source, copy, CHUNK_BYTES, reader.move)
+
+
+async def stream_blob(
+    blobs: Blobs, blob: str, offset: int = 0, size: int | None = None
+) -> AsyncGenerator[bytes]:
+    """Like `Blobs.get`, but open the blob only when its first piece is requested."""
+    async with blobs.get(blob, offset=offset, size=size) as pieces:
+        async for piece in pieces:
+            yield piece
 
 
 async def copy_blob(blobs: Blobs, blob: str, file: SpoolFile) -> None:

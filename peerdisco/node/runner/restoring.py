@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from peerdisco.machine import Disk
 from peerdisco.node.peers import Peers
 from peerdisco.node.runner.config import ExecutionConfig
+from peerdisco.node.runner.large_inputs import stream_blob
 from peerdisco.node.runner.paths import segment_url, split_segment_url
 from peerdisco.node.runner.segments import DAMAGED, SegmentMissing
 from peerdisco.node.runner.shuffle.client import ShuffleClient
@@ -129,7 +130,7 @@ class OutputRestorer:
 
     async def read(self, url: str) -> bytes:
         """Read a small blob into memory."""
-        async with aclosing(self._with_timeouts(self._read_blob(blob_id(url)))) as pieces:
+        async with aclosing(self._with_timeouts(stream_blob(self._blobs, blob_id(url)))) as pieces:
             return b"".join([piece async for piece in pieces])
 
     async def _verify(self, blob: str) -> None:
@@ -157,7 +158,7 @@ class OutputRestorer:
             index = b"".join([piece async for piece in pieces])
         if await self._move_outputs(file.node, file.path, len(index), index, outcome, data):
             return index
-        return await self._copy(self._read_blob(blob), outcome, data)
+        return await self._copy(stream_blob(self._blobs, blob), outcome, data)
 
     async def _restore_from_segments(self, outcome: Finished, target: str) -> bytes:
         """Restore a task's outputs to `target` from the files that a failed job has left.
@@ -273,11 +274,6 @@ class OutputRestorer:
                     piece = await anext(source, None)
                 if piece is None:
                     return
-                yield piece
-
-    async def _read_blob(self, blob: str) -> Pieces:
-        async with self._blobs.get(blob) as pieces:
-            async for piece in pieces:
                 yield piece
 
     async def _read_local_files(self, directory: str, outcome: Finished) -> Pieces:

@@ -107,7 +107,7 @@ class LocalSegments:
         Raises SegmentMissing if the output must be recomputed, and OSError for other failures.
         """
         if not digest:
-            await self._size(path)
+            await self.size(path)
             return
         file, entry = await self._locate(path, digest)
         checksum = Checksum()
@@ -167,7 +167,7 @@ class LocalSegments:
         checked = self._checked.use(path)
         if checked is not None and checked[1].checksum:
             return f"{directory}/{DATA}", checked[1]
-        return path, IndexEntry(0, 0, await self._size(path), 0, b"")
+        return path, IndexEntry(0, 0, await self.size(path), 0, b"")
 
     def _remember(self, digest: str, index: bytes) -> None:
         self._index_bytes += 0 if digest in self._indexes else len(index)
@@ -185,7 +185,8 @@ class LocalSegments:
                 raise
             raise SegmentMissing(f"{DAMAGED}: {error.strerror}") from error
 
-    async def _size(self, path: str) -> int:
+    async def size(self, path: str) -> int:
+        """Return the size of a file. Raises SegmentMissing if the file does not exist."""
         if (size := await self._disk.size(path)) is None:
             raise SegmentMissing(GONE)
         return size
@@ -219,7 +220,7 @@ class LocalSegments:
             request = _decode_request(body)
             path = request.path
             file, entry = await self._locate(path, request.digest)
-            found = await self._size(file), entry
+            found = await self.size(file), entry
             if self._checked.get(path) != found or not request.offset:
                 async with aclosing(self.check(path, request.digest)) as pieces:
                     async for _ in pieces:
@@ -285,17 +286,14 @@ class SegmentFetcher:
 
         Raises SegmentMissing if the output is lost, and OSError for other failures.
         """
-        file = await spool.create(name)
 
         async def fetch_rest() -> None:
             async with aclosing(self.stream(node, SegmentRead(path, file.size))) as pieces:
                 await anext(pieces)
                 await file.write_all(pieces)
 
-        try:
+        async with spool.creating(name) as file:
             await with_retries(fetch_rest, self._config)
-        finally:
-            await file.close()
         return file.path
 
     async def stream(self, node: str, request: SegmentRead) -> AsyncGenerator[bytes]:

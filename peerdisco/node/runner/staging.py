@@ -15,7 +15,6 @@ All replicas of an input are tried, those on this node first. A bundle becomes a
 """
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
-from contextlib import aclosing
 from functools import partial
 from urllib.parse import unquote, urlsplit
 
@@ -375,9 +374,7 @@ class Stager:
         node, path = split_segment_url(url)
         if node != self._me:
             return await self._segments.fetch(node, path, spool, name)
-        async with aclosing(self._local.check(path, "")) as pieces:
-            async for _ in pieces:
-                pass
+        await self._local.size(path)  # This raises SegmentMissing if the file is gone.
         return path
 
 

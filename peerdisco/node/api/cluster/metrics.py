@@ -52,15 +52,13 @@ class MetricsApi:
     async def exposition(self) -> bytes:
         """Return all metrics in Prometheus's text format."""
         # The import is deferred, because a node that is never scraped does not need it.
-        from prometheus_client import CollectorRegistry, generate_latest
+        from prometheus_client import generate_latest
 
         usage = await self.usage()
         facts = self._cluster.status()
         schedules = await self._find_schedules(facts)
         # The global registry cannot be used, because one process may run several nodes.
-        registry = CollectorRegistry()
-        registry.register(_Collector(usage, facts, self._cluster.members(), schedules))
-        return generate_latest(registry)
+        return generate_latest(_Collector(usage, facts, self._cluster.members(), schedules))
 
     async def _find_schedules(self, facts: ClusterFacts) -> Sequence[ScheduleView]:
         """Read all job schedules, but only if gossip reports a problem with one of them.
@@ -93,7 +91,7 @@ class MetricsApi:
         return json_response(verdict, status=503 if verdict.level is Level.DANGER else 200)
 
 
-@dataclass(frozen=True, eq=False)
+@dataclass(frozen=True)
 class _Collector:
     """A Prometheus collector that yields the metrics for one scrape."""
 

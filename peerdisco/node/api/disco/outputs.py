@@ -263,17 +263,14 @@ class DiscoOutputs:
                 503 if was_complete and not found.ended_by else 404, "Stage results not ready"
             )
         urls = output_urls(job, number, found.outputs)
-        outputs = []
-        for kept, url in zip(found.outputs, urls, strict=True):
-            output = kept.output
-            outputs.append(
-                StageOutput(
-                    source=ResultSource(kept.task, output.label, output.size, output.by_url),
-                    url=url,
-                    client_url=_build_client_url(host, url, output.url),
-                )
+        return [
+            StageOutput(
+                ResultSource(kept.task, kept.output.label, kept.output.size, kept.output.by_url),
+                url,
+                client_url=_build_client_url(host, url, kept.output.url),
             )
-        return outputs
+            for kept, url in zip(found.outputs, urls, strict=True)
+        ]
 
 
 def _find_stage_number(status: JobStatus, stage: str) -> int:

@@ -178,12 +178,9 @@ class DiscoTags:
         """Set an attribute, a token or the entries of a tag."""
         name = _parse_tag_name(request)
         attribute = _parse_attribute(request)
-        caller = self.identify_caller(request)
         if attribute == URLS:
-            change = Replace(urls=await _read_entries(request))
-            return _build_write_response(
-                request, await self._tags.replace(name, change, caller=caller)
-            )
+            return await self._handle_replace(request)
+        caller = self.identify_caller(request)
         value = await _read_json(request, str)
         if attribute in TOKENS:
             with existing_tag():

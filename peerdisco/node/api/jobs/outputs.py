@@ -14,6 +14,7 @@ from urllib.parse import quote
 
 from aiohttp import hdrs, web
 
+from peerdisco.node.api.jobs.tasks import parse_path_number
 from peerdisco.node.api.storage.blobs import flush
 from peerdisco.node.api.storage.relays import offers_relay, relay_if_large
 from peerdisco.node.coordination import JobUnreachable
@@ -62,11 +63,9 @@ class OutputsApi:
     async def _handle_list(self, request: web.Request) -> web.Response:
         """List the URLs of a finished stage's retained outputs."""
         job = request.match_info["name"]
-        stage = request.match_info["stage"]
-        if not stage.isdecimal() or len(stage) > 9:
-            raise errors.BadRequest("invalid stage: use its number, counted from 0")
+        stage = parse_path_number(request, "stage")
         try:
-            found = await self._outputs.outputs(job, int(stage))
+            found = await self._outputs.outputs(job, stage)
         except LookupError as error:
             raise errors.NotFound(str(error.args[0])) from error
         except JobUnreachable as error:
@@ -77,7 +76,7 @@ class OutputsApi:
         urls = tuple(kept.output.url for kept in found.outputs)
         # Blob URLs are results in DDFS, which clients read directly.
         if not all(url.startswith(BLOB) for url in urls):
-            urls = tuple(dict.fromkeys(output_urls(job, int(stage), found.outputs)))
+            urls = tuple(dict.fromkeys(output_urls(job, stage, found.outputs)))
         return json_response(OutputList(outputs=urls))
 
     @Operation(

@@ -8,7 +8,7 @@ import asyncio
 import dataclasses
 import re
 from base64 import b64decode
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from urllib.parse import unquote
 from weakref import WeakValueDictionary
@@ -19,6 +19,7 @@ from aiohttp import web
 from peerdisco.node.api.failures import translate_storage_errors
 from peerdisco.node.api.jobs.jobs import WAIT_S_MAX, JobsApi
 from peerdisco.node.api.storage.blobs import build_download_headers
+from peerdisco.node.runner.large_inputs import stream_blob
 from peerdisco.spec.reports import run_logs
 from peerdisco.spec.reports.run_logs import RUN_HEADER, OutputChunk
 from peerdisco_common.background import loop_time, set_within
@@ -130,16 +131,10 @@ class RunsApi:
         if not archives or (name and name not in spans):
             raise errors.NotFound(f"the run {run} has left no such file")
         offset, size = spans.get(name, (len(run_logs.FILES_MAGIC), None))
-
-        async def read() -> AsyncIterator[bytes]:
-            async with self._storage.blobs.get(
-                blob_id(archives[-1]), offset=offset, size=size
-            ) as pieces:
-                async for piece in pieces:
-                    yield piece
-
         return web.Response(
-            body=read(), content_type=BYTES, headers=build_download_headers(name or f"{run}.tar")
+            body=stream_blob(self._storage.blobs, blob_id(archives[-1]), offset, size),
+            content_type=BYTES,
+            headers=build_download_headers(name or f"{run}.tar"),
         )
 
     async def details(self, name: str) -> RunView:

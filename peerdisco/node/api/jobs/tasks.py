@@ -79,7 +79,7 @@ class TasksApi:
         return json_response(
             await self.tasks(
                 request.match_info["name"],
-                _parse_path_number(request, "stage"),
+                parse_path_number(request, "stage"),
                 only=request.query.get("only", "all"),
                 first=query_int(request, "first", 0, most=NUMBER_MAX),
                 limit=query_int(request, "limit", 100, least=1, most=LIMIT_MAX),
@@ -96,8 +96,8 @@ class TasksApi:
     )
     async def _handle_stack(self, request: web.Request) -> web.Response:
         """Read the stack traces of a task's running attempts."""
-        stage = _parse_path_number(request, "stage")
-        task = _parse_path_number(request, "task")
+        stage = parse_path_number(request, "stage")
+        task = parse_path_number(request, "task")
         return json_response(await self.stacks(request.match_info["name"], stage, task))
 
     @Operation(
@@ -151,7 +151,7 @@ class TasksApi:
                 stage=stage,
                 task=task,
                 attempt=attempt.number,
-                node=self._find_node_name(attempt.node),
+                node=self._name_of(attempt.node),
                 started_at=attempt.since,
                 text=await self._details.stack(name, attempt.node, attempt.number),
             )
@@ -202,16 +202,13 @@ class TasksApi:
             large=tuple(self._describe_outlier(statistics, task) for task in stage.large),
         )
 
-    def _find_node_name(self, node: str) -> str:
-        return self._name_of(node) if node else ""
-
     def _describe_task(self, task: TaskDetail, mask: Mask) -> TaskView:
         attempts = tuple(self._describe_attempt(attempt, mask) for attempt in task.attempts)
         successful = [attempt for attempt in attempts if attempt.state is AttemptState.DONE]
         running = [attempt for attempt in attempts if attempt.state is AttemptState.RUNNING]
         candidates = running or successful  # A running attempt supersedes a successful one.
         current = candidates[-1] if candidates else None
-        location = f" on {self._find_node_name(task.input_node)}" if task.input_node else ""
+        location = f" on {self._name_of(task.input_node)}" if task.input_node else ""
         return TaskView(
             task=task.number,
             state=TaskState(task.state),
@@ -239,7 +236,7 @@ class TasksApi:
     def _describe_attempt(self, attempt: TaskAttempt, mask: Mask) -> AttemptRecord:
         return AttemptRecord(
             attempt=attempt.number,
-            node=self._find_node_name(attempt.node),
+            node=self._name_of(attempt.node),
             started_at=attempt.since,
             finished_at=attempt.until,
             state=AttemptState(attempt.state),
@@ -250,7 +247,7 @@ class TasksApi:
 
     def _describe_span(self, statistics: JobStatistics, span: Span, mask: Mask) -> SpanView:
         return SpanView(
-            node=self._find_node_name(span.node),
+            node=self._name_of(span.node),
             started_at=span.since,
             finished_at=span.until,
             stage=statistics.stages[span.stage].name,
@@ -271,17 +268,18 @@ class TasksApi:
         return SlowTaskView(
             stage=stage.name,
             task=task.task,
-            node=self._find_node_name(task.node),
+            node=self._name_of(task.node),
             duration_s=task.took_s,
             median_s=stage.median_s,
             running=task.runs,
             bytes_in=task.bytes_in,
             median_bytes=stage.median_bytes,
-            backup=self._find_node_name(task.backup),
+            backup=self._name_of(task.backup),
         )
 
 
-def _parse_path_number(request: web.Request, part: str) -> int:
+def parse_path_number(request: web.Request, part: str) -> int:
+    """Return the number of a stage or a task from a request's path. Raises BadRequest."""
     text = request.match_info[part]
     if not text.isdecimal() or len(text) > 9:
         raise errors.BadRequest(f"invalid {part}: use its number, counted from 0")

@@ -7,7 +7,7 @@ module therefore counts the remaining bytes itself, and the connection is closed
 """
 
 import socket
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, suppress
 
 from aiohttp import hdrs, web
@@ -53,6 +53,21 @@ def count_body_bytes(piece: Piece) -> int:
     if isinstance(piece, Moved):
         return piece.size
     return len(piece) if isinstance(piece, bytes) else 0
+
+
+async def peek[P](body: AsyncIterator[P], size: int) -> tuple[bytes, AsyncIterator[P | bytes]]:
+    """Return at least the first `size` bytes of a body if it has them, and the whole body."""
+    head = b""
+    while len(head) < size and (piece := await anext(body, None)) is not None:
+        head += piece if isinstance(piece, bytes) else b""
+
+    async def rejoin() -> AsyncIterator[P | bytes]:
+        if head:
+            yield head
+        async for rest in body:
+            yield rest
+
+    return head, rejoin()
 
 
 async def _read_with_mover(

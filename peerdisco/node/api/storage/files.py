@@ -22,6 +22,7 @@ from peerdisco.dataflow.texts.decoding import utf8
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, START_BYTES_MAX, LinesWriter
 from peerdisco.node.api.failures import translate_storage_errors
 from peerdisco.node.api.storage.blobs import BlobsApi
+from peerdisco.node.api.storage.bodies import peek
 from peerdisco.node.api.storage.chunks import CHUNK_BYTES
 from peerdisco.node.api.storage.table_uploads import TableAwareTags
 from peerdisco.spec.writing.table_folders import PARQUET
@@ -146,7 +147,7 @@ class FilesApi:
         is_chunked = query_flag(request, "chunk")
         if is_chunked:
             # Chunks have no byte order mark, without which Excel would misread the download.
-            head, body = await _peek(body, len(BOM_UTF8))
+            head, body = await peek(body, len(BOM_UTF8))
             is_chunked = not head.startswith(BOM_UTF8)
         if is_chunked:
             text = (piece async for piece in body if isinstance(piece, bytes))
@@ -353,18 +354,3 @@ def _is_table(entries: Sequence[tuple[str, ...]]) -> bool:
 
 def _is_parquet(name: str) -> bool:
     return name.lower().endswith(PARQUET)
-
-
-async def _peek(body: AsyncIterator[Piece], size: int) -> tuple[bytes, AsyncIterator[Piece]]:
-    """Return at least the first `size` bytes of a body if it has them, and the whole body."""
-    head = b""
-    while len(head) < size and (piece := await anext(body, None)) is not None:
-        head += piece if isinstance(piece, bytes) else b""
-
-    async def rejoin() -> AsyncIterator[Piece]:
-        if head:
-            yield head
-        async for rest in body:
-            yield rest
-
-    return head, rejoin()

@@ -1,7 +1,7 @@
 """The routes that read and change tags, including their attributes, tokens and history."""
 
 import re
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import aclosing, contextmanager
 from functools import partial
 
@@ -11,6 +11,7 @@ from aiohttp import hdrs, web
 from peerdisco.dataflow.texts.compression import is_compressed
 from peerdisco.dataflow.texts.streams import HEAD_BYTES
 from peerdisco.node.api.storage.blobs import BlobsApi
+from peerdisco.node.api.storage.bodies import peek
 from peerdisco.node.api.storage.chunks import LineTooLong, split_into_chunks
 from peerdisco.node.api.storage.tags import (
     ATTRIBUTE_BYTES_MAX,
@@ -384,9 +385,8 @@ class TagRoutes:
         caller = caller_of(request)
         durability = query_durability(request)
         try:
-            async with aclosing(stream_text(request)) as rest:
-                head = await _read_head(rest)
-                body = _prepend(head, rest)
+            async with aclosing(stream_text(request)) as pieces:
+                head, body = await peek(pieces, HEAD_BYTES)
                 if is_compressed(head[:HEAD_BYTES]):
                     blobs = [
                         await self._blobs.put(
@@ -467,17 +467,3 @@ def _translate_failed_precondition(expected: int | None) -> Iterator[None]:
         if expected is None:
             raise
         raise PreconditionFailed(error.detail) from error
-
-
-async def _read_head(pieces: AsyncIterator[bytes]) -> bytes:
-    """Read enough bytes from the start of a stream to recognize its format."""
-    head = b""
-    while len(head) < HEAD_BYTES and (piece := await anext(pieces, None)) is not None:
-        head += piece
-    return head
-
-
-async def _prepend(head: bytes, rest: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-    yield head
-    async for piece in rest:
-        yield piece
