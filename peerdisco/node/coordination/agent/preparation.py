@@ -8,7 +8,6 @@ heartbeat, and the coordinator evaluates it in `scheduling/readiness.py`.
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
-from typing import NoReturn
 
 from peerdisco.machine import NoEnvironment
 from peerdisco.messages import Environment, Need
@@ -97,26 +96,22 @@ class Preparation:
 
         This method returns only if the build fails.
         """
+        libraries = self._requirements.libraries
         try:
-            await self._hold_environment(environment)
+            async with self._runner.prepare(self._job, environment, self._on_progress) as prepared:
+                found = {
+                    library.module: prepared.versions.get(library.name, "") for library in libraries
+                }
+                self._set_readiness(
+                    Readiness(ReadyState.READY, versions=self._find_other_versions(found))
+                )
+                await asyncio.get_running_loop().create_future()
         except NoEnvironment as error:
             self._set_readiness(Readiness(ReadyState.UNABLE, _shorten(str(error))))
         except Exception as error:
             # A bug must fail the job, not the node.
             logger.exception("event=preparation_crashed job=%s", self._job)
             self._set_readiness(Readiness(ReadyState.UNABLE, _shorten(repr(error))))
-
-    async def _hold_environment(self, environment: Environment) -> NoReturn:
-        async with self._runner.prepare(self._job, environment, self._on_progress) as prepared:
-            libraries = self._requirements.libraries
-            found = {
-                library.module: prepared.versions.get(library.name, "") for library in libraries
-            }
-            self._set_readiness(
-                Readiness(ReadyState.READY, versions=self._find_other_versions(found))
-            )
-            await asyncio.get_running_loop().create_future()
-        raise AssertionError("a wait that only ends by cancellation has returned")
 
     def _on_progress(self, line: str) -> None:
         if self.readiness.state is ReadyState.PREPARING:

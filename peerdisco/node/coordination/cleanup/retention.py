@@ -11,6 +11,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from itertools import batched
 
 import msgspec
 
@@ -225,8 +226,7 @@ class Retention:
         names = [name for name in due if name not in linked]
         tally.spared = len(linked)
         # Newest first: a job that reads another is purged before the one that it reads is checked.
-        for start in range(0, len(names), BATCH_MAX):
-            batch = names[start : start + BATCH_MAX]
+        for batch in batched(names, BATCH_MAX, strict=False):
             if (await self.state()).limits != limits:
                 return
             self._check_clocks()

@@ -5,7 +5,6 @@ tasks that have changed. It works in short steps, between which its caller can y
 loop. A collection can safely be abandoned between any two steps. This module is pure.
 """
 
-import math
 from bisect import insort
 from collections.abc import Generator, Iterator, Sequence
 from operator import attrgetter
@@ -13,6 +12,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from peerdisco.node.coordination.details.diagnosis import measure_union
 from peerdisco.node.coordination.details.lanes import MERGE_LANES_ABOVE, Lanes, merge_across_lanes
 from peerdisco.node.coordination.details.messages import (
     JobStatistics,
@@ -223,12 +223,7 @@ class _StageCollector:
         periods = dict(self._periods)
         for attempt in running:
             _extend_period(periods, attempt.is_rerun, attempt.at, now)
-        elapsed_s = 0.0
-        counted_until = -math.inf
-        for since, until in sorted(periods.values()):
-            elapsed_s += max(0.0, until - max(since, counted_until))
-            counted_until = until
-        return elapsed_s
+        return measure_union(periods.values())
 
     def _measure(self, number: int, task: JobTask, attempt: TaskAttempt) -> _Success:
         """Add a successful attempt to the stage's statistics, and return its measurements."""

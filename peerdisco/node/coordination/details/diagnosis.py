@@ -108,7 +108,7 @@ def _list_stages(statistics: JobStatistics) -> list[_StageAnalysis]:
 def _check_environment(statistics: JobStatistics, took_s: float) -> Finding:
     # A build only delays the job until its first attempt starts.
     first_start = min((span.since for span in statistics.spans), default=statistics.at)
-    lost_s = _measure_union(
+    lost_s = measure_union(
         (since, min(until or first_start, first_start)) for _, since, until in statistics.builds
     )
     text = (
@@ -147,7 +147,7 @@ class _StageAnalysis:
         self._spans = [span for span in statistics.spans if span.stage == number]
         self._good_spans = [span for span in self._spans if not span.bad]
         self._busy_s = sum(self._get_end(span) - span.since for span in self._spans)
-        self._wall_s = _measure_union((span.since, self._get_end(span)) for span in self._spans)
+        self._wall_s = measure_union((span.since, self._get_end(span)) for span in self._spans)
 
     def measure_slow_loading(self) -> float:
         """Estimate the wall time that unusually slow imports and loading have cost."""
@@ -346,7 +346,7 @@ def _loading_s(span: Span) -> float:
     return span.timing.loading / MICROSECONDS if span.timing else 0.0
 
 
-def _measure_union(intervals: Iterable[tuple[float, float]]) -> float:
+def measure_union(intervals: Iterable[tuple[float, float]]) -> float:
     """Return the total length of the union of the intervals."""
     total = 0.0
     reached = 0.0

@@ -9,7 +9,7 @@ import math
 from bisect import bisect_right, insort
 from collections.abc import Iterable, Iterator, Sequence
 from functools import reduce
-from itertools import groupby
+from itertools import batched, groupby
 from operator import attrgetter
 
 from msgspec.structs import replace
@@ -93,12 +93,11 @@ def merge_across_lanes(spans: Iterable[Span]) -> Iterator[list[Span]]:
     for node_spans in by_node.values():
         step = math.ceil(len(node_spans) * len(by_node) / SPANS_MAX)
         node_spans.sort(key=attrgetter("stage", "state", "since"))
-        merged = []
-        for _, group in groupby(node_spans, attrgetter("stage", "state")):
-            similar = list(group)
-            starts = range(0, len(similar), step)
-            merged += [_merge_all(similar[start : start + step]) for start in starts]
-        yield merged
+        yield [
+            _merge_all(batch)
+            for _, similar in groupby(node_spans, attrgetter("stage", "state"))
+            for batch in batched(similar, step, strict=False)
+        ]
 
 
 def _merge_all(spans: Sequence[Span]) -> Span:

@@ -144,7 +144,7 @@ class LiveProgress:
         if not state.stages or state.stage_specs[0].statement is None:
             return 0
         live = (dict(live.counters).get(THREADS, 0) for _, live in self._iterate_running(state))
-        return max([state.stages[0].read_counter(state.totals(0), THREADS), *live])
+        return max([state.stages[0].read_counter(state.totals(0).counts, THREADS), *live])
 
     def find_slow_steps(self, node: str, state: JobState) -> Iterator[str]:
         """Yield the Python steps that have long kept a task of a node busy, beside idle slots."""

@@ -1,5 +1,7 @@
 """`DetailReader`: reads a job's task details from its coordinator, or else from the archive."""
 
+from contextlib import suppress
+
 from peerdisco.node.coordination import calls
 from peerdisco.node.coordination.catalog.archive import RECORD_BYTES_MAX
 from peerdisco.node.coordination.details.description import describe_spec
@@ -104,14 +106,12 @@ class DetailReader:
 
         If `is_served` is False, only the archive is read, and no coordinator is asked.
         """
-        try:
-            if is_served:
-                route = self._jobs.route(request.job)
+        if is_served:
+            route = self._jobs.route(request.job)
+            with suppress(JobOver):
                 return await self._leader_client.call(
                     calls.DESCRIPTION, request, route, timeout_s=self._timeout_s
                 )
-        except JobOver:
-            pass
         try:
             return describe_spec((await self._jobs.archived(request.job)).spec, request)
         except NoSuchJob:

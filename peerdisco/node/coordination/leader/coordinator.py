@@ -19,6 +19,7 @@ fails, or this node loses the leadership. Its successor continues from the log.
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 
 import msgspec
@@ -417,9 +418,7 @@ class Coordinator:
         """Wait until `condition` is true, the deadline passes, or this node is deposed."""
         while not condition() and not self._deposed.is_set():
             remaining_s = deadline - loop_time()
-            if remaining_s <= 0:
-                return
-            if not await self._changed.wait(remaining_s):
+            if remaining_s <= 0 or not await self._changed.wait(remaining_s):
                 return
 
     def view(self) -> JobStatus:
@@ -667,11 +666,9 @@ class Coordinator:
         self._eligibility_expires_at = now + self._config.offer_interval_s
 
     async def _wait_for_next_turn(self, deadline: float | None) -> None:
-        try:
+        with suppress(TimeoutError):
             async with asyncio.timeout_at(deadline):
                 await self._turn_requested.wait()
-        except TimeoutError:
-            pass
 
     def _respond(self, due: DueResponse) -> None:
         waiting = self._waiting_heartbeats.get(due.node)

@@ -18,6 +18,7 @@ from peerdisco_common.rest.file_names import file_name, file_url, written_part_u
 from peerdisco_common.urls import blob_id, tag_name
 from peerdisco_dht import Caller, Tags
 from peerdisco_dht.errors import BadName, Conflict, Denied, Limit, NoSuchBlob, NoSuchTag
+from peerdisco_dht.tags.messages import Event
 
 PATHS_BYTES_MAX = 64 << 20
 RACES_MAX = 8
@@ -135,13 +136,9 @@ async def _check_guard(
     tags: Tags, spec: JobSpec, removed: Collection[str], added: Sequence[str]
 ) -> None:
     """Raise Refusal if a write without a mode would erase rows that it must keep."""
-    if not (spec.output_guard and removed):
-        return
-    try:
-        events = (await tags.history(tag_name(spec.output))).events
-    except NoSuchTag, Denied:
-        events = ()
-    check(spec.output_guard, removed, added, find_last_write(events))
+    if spec.output_guard and removed:
+        events = await _read_history(tags, tag_name(spec.output))
+        check(spec.output_guard, removed, added, find_last_write(events))
 
 
 def _names_of(entries: Entries) -> list[str]:
@@ -149,11 +146,14 @@ def _names_of(entries: Entries) -> list[str]:
 
 
 async def _has_written(tags: Tags, name: str, job: str) -> bool:
+    return any(event.detail == job for event in await _read_history(tags, name))
+
+
+async def _read_history(tags: Tags, name: str) -> Sequence[Event]:
     try:
-        history = await tags.history(name)
+        return (await tags.history(name)).events
     except NoSuchTag, Denied:
-        return False
-    return any(event.detail == job for event in history.events)
+        return ()
 
 
 async def _replace_entries(

@@ -36,8 +36,10 @@ def list_side_results(state: JobState, *, with_outdated: bool = False) -> tuple[
 def look_up(state: JobState, stage: int, request: str) -> tuple[str, ...]:
     """Return the URLs of the blobs that hold a value which some task has stored with `put`.
 
-    `stage` is the stage of the reading task. The result is the same as from `select_urls`, but a
-    single key is found through an index, which is faster for large jobs.
+    `stage` is the stage of the reading task. The request names either one key or a prefix of keys.
+
+    A key is looked up in `stage` and earlier stages, and a prefix only in earlier stages. A task
+    that runs again therefore never sees what later stages have stored in the meantime.
     """
     if request.startswith(MARK):
         contribution = collect_contributions(state, stage).get(request.removeprefix(MARK))
@@ -45,7 +47,7 @@ def look_up(state: JobState, stage: int, request: str) -> tuple[str, ...]:
     if request.endswith(ANY):
         # Include outdated tasks. Workers cache this answer until `put_version` changes, and it does
         # not change if an outdated task stores the same values again.
-        return select_urls(list_side_results(state, with_outdated=True), stage, request)
+        return _select_by_prefix(list_side_results(state, with_outdated=True), stage, request[:-1])
     if state.cached.writers is None:
         state.cached.writers = {}
         for key in _sort_writers(state):
@@ -61,18 +63,10 @@ def look_up(state: JobState, stage: int, request: str) -> tuple[str, ...]:
     return ()
 
 
-def select_urls(side_results: Sequence[SideResults], stage: int, request: str) -> tuple[str, ...]:
-    """Return the URLs of the blobs with the latest values that tasks have stored with `put`.
-
-    The request names either one key or a prefix of keys.
-
-    A key is looked up in `stage` and earlier stages, and a prefix only in earlier stages. A task
-    that runs again therefore never sees what later stages have stored in the meantime.
-    """
-    if not request.endswith(ANY):
-        urls = [blob.url for blob in side_results if blob.stage <= stage and request in blob.keys]
-        return tuple(urls[-1:])
-    prefix = request[:-1]
+def _select_by_prefix(
+    side_results: Sequence[SideResults], stage: int, prefix: str
+) -> tuple[str, ...]:
+    """Return the URLs of the blobs with the latest values of the keys that have a prefix."""
     earlier = [blob for blob in side_results if blob.stage < stage]
     latest_by_key = {
         key: index

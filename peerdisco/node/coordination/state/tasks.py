@@ -5,7 +5,7 @@ copies of a state can share them. These records are also stored in snapshots.
 """
 
 import math
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import chain
 
@@ -340,10 +340,10 @@ class StageState(msgspec.Struct, array_like=True):
     failed_early: int = 0
     is_retyped: bool = False
 
-    def read_counter(self, totals: Totals, name: str) -> int:
-        """Return the sum of one of the stage's counters in `totals`."""
+    def read_counter(self, counts: Mapping[int, int], name: str) -> int:
+        """Return the value of one counter, given counter values by their index in the stage."""
         names = self.counter_names
-        return totals.counts.get(names.index(name), 0) if name in names else 0
+        return counts.get(names.index(name), 0) if name in names else 0
 
     @property
     def complete(self) -> bool:

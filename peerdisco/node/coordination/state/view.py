@@ -199,15 +199,13 @@ def _list_result_sources(state: JobState) -> tuple[ResultSource, ...]:
 
 
 def _describe_stages(state: JobState) -> tuple[StageStatus, ...]:
-    if state.spec is None:
-        return ()
-    statuses = []
-    for number, stage_spec in enumerate(state.spec.stages):
-        if number < len(state.stages) and not state.sampling.is_active:
-            statuses.append(_describe_stage(state, number))
-        else:
-            statuses.append(StageStatus(stage_spec.name, description=stage_spec.description))
-    return tuple(statuses)
+    opened = 0 if state.sampling.is_active else len(state.stages)
+    return tuple(
+        _describe_stage(state, number)
+        if number < opened
+        else StageStatus(spec.name, description=spec.description)
+        for number, spec in enumerate(state.stage_specs)
+    )
 
 
 def _describe_sampling(state: JobState) -> tuple[StageStatus, ...]:
@@ -228,7 +226,7 @@ def _describe_stage(state: JobState, number: int) -> StageStatus:
     tried = (*idle.retries, *idle.delayed) if state.ended else ()
     rows = 0
     if number:
-        rows = state.stages[number - 1].read_counter(state.totals(number - 1), ROWS_DIVIDED)
+        rows = state.stages[number - 1].read_counter(state.totals(number - 1).counts, ROWS_DIVIDED)
     return StageStatus(
         name=state.stage_name(number),
         pending=len(idle) - waiting,
@@ -254,8 +252,10 @@ def _describe_stage(state: JobState, number: int) -> StageStatus:
         decided=describe_decisions(state, number),
         is_repeated=bool(stage.findings),
         rows=rows,
-        rows_done=stage.read_counter(every_success.finished, ROWS_TAKEN),
-        rows_per_s=estimate_rate(every_success, stage.read_counter(every_success, ROWS_TAKEN)),
+        rows_done=stage.read_counter(every_success.finished.counts, ROWS_TAKEN),
+        rows_per_s=estimate_rate(
+            every_success, stage.read_counter(every_success.counts, ROWS_TAKEN)
+        ),
         operators=stage.operators,
     )
 

@@ -40,9 +40,6 @@ class Sampling:
             return None
         return next((task.side_results.url for task in stages[1].tasks if task.side_results), "")
 
-    def fix(self, ranges: str) -> None:
-        self.ranges = ranges
-
     def start_over(self, reuse: Reuse | None) -> None:
         """Discard the key ranges that were sampled for a sort.
 

@@ -22,9 +22,6 @@ class TemporaryResults:
     def is_awaited(self) -> bool:
         return self.is_wanted and not self.ready_at
 
-    def become_ready(self, at: float) -> None:
-        self.ready_at = at
-
     def start_over(self) -> None:
         """Mark the results as not ready, because they will be recomputed under different URLs."""
         self.ready_at = 0.0

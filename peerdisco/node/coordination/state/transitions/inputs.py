@@ -51,7 +51,7 @@ def on_items_added(state: JobState, event: ItemsAdded) -> None:
 def on_ranges_fixed(state: JobState, event: RangesFixed) -> None:
     if state.sampling.is_active:
         discard_all_work(state)
-        state.sampling.fix(event.url)
+        state.sampling.ranges = event.url
 
 
 def check_failed_inputs(state: JobState) -> None:

@@ -1,6 +1,5 @@
 """Applies job-wide events: submission, elections, restart and end. This module is pure."""
 
-from collections.abc import Mapping
 from itertools import takewhile
 
 from peerdisco.messages import JobSpec, Reuse
@@ -118,7 +117,7 @@ def check_bad_records(state: JobState) -> None:
     if state.sampling.is_active or any(stage.has_findings for stage in state.stages):
         return
     total = sum(
-        _get_bad_records(stage, state.totals(number).counts)
+        stage.read_counter(state.totals(number).counts, COUNTER)
         for number, stage in enumerate(state.stages)
         if not is_provisional(state, number)
     )
@@ -177,12 +176,6 @@ def _has_uncounted_success(stage: StageState) -> bool:
     )
 
 
-def _get_bad_records(stage: StageState, counts: Mapping[int, int]) -> int:
-    """Return the number of bad records, given counter values by their index in the stage."""
-    names = stage.counter_names
-    return counts.get(names.index(COUNTER), 0) if COUNTER in names else 0
-
-
 def _tally_bad_records(state: JobState, number: int) -> Tally:
     """Return a stage's numbers of bad records and of records read, by the name of the input."""
     stage = state.stages[number]
@@ -193,7 +186,7 @@ def _tally_bad_records(state: JobState, number: int) -> Tally:
         for task in (*finished, *totals.reopened.values()):
             inputs = task.input_numbers if task.is_scan or number == 0 else ()
             name = state.inputs[inputs[0]].name if inputs and state.inputs else None
-            bad_records = _get_bad_records(stage, unpack_counters(task.counters))
+            bad_records = stage.read_counter(unpack_counters(task.counters), COUNTER)
             add_to(totals.tally, name, bad_records, task.records_in)
     return totals.tally
 
@@ -201,7 +194,7 @@ def _tally_bad_records(state: JobState, number: int) -> Tally:
 def offer_temporary_results(state: JobState, at: float) -> None:
     """Mark a complete job's temporary results as ready to read, without ending the job."""
     if state.temporary.is_awaited and not (state.fatal_error or state.ended) and state.complete:
-        state.temporary.become_ready(at)
+        state.temporary.ready_at = at
         state.results = list_results(state)
         _announce_ready(state, at)
 

@@ -205,7 +205,7 @@ def on_summed(state: JobState, event: OutputsSummed) -> None:
         stage.sums = event.sums
         stage.lacks_sums = False
         if supports(state.wire, Feature.DECODED_SIZES) and event.stage + 1 < len(state.stage_specs):
-            decoded = stage.read_counter(state.totals(event.stage), DECODED_BYTES)
+            decoded = stage.read_counter(state.totals(event.stage).counts, DECODED_BYTES)
             memory = state.resources(event.stage + 1).memory_bytes
             stage.inflation = compute_inflation(sum(stage.sums.sizes), decoded, memory)
         if stage.complete:

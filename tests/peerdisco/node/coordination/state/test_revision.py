@@ -34,7 +34,7 @@ from peerdisco.node.coordination.state.log_events import (
 from peerdisco.node.coordination.state.messages import InputsRequest
 from peerdisco.node.coordination.state.repetition import find_stage_to_repeat
 from peerdisco.node.coordination.state.results import list_kept_outputs, list_results
-from peerdisco.node.coordination.state.side_results import look_up, select_urls
+from peerdisco.node.coordination.state.side_results import look_up
 from peerdisco.node.coordination.state.snapshots import encode_snapshot
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.task_inputs import list_initial_inputs, list_new_inputs
@@ -263,6 +263,12 @@ def assert_exact(records):
 def assert_counted_once(status):
     for stage in status.stages:
         assert (len(RECORDS), (("records", len(RECORDS)),)) == (stage.records_in, stage.counters)
+
+
+def select_urls(side_results, stage, key):
+    """What `look_up` must return for one key, found without its index."""
+    urls = [blob.url for blob in side_results if blob.stage <= stage and key in blob.keys]
+    return tuple(urls[-1:])
 
 
 def storm(job, rng, steps, *, scans=False):

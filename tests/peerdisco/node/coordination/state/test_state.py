@@ -339,8 +339,8 @@ def test_every_state_field_is_in_the_snapshot_or_derived():
 @pytest.mark.quick
 def test_the_parts_of_a_state_outlast_a_snapshot():
     state = JobState()
-    state.sampling.fix("blob:ranges")
-    state.temporary.become_ready(1.0)
+    state.sampling.ranges = "blob:ranges"
+    state.temporary.ready_at = 1.0
     state.failed_inputs.add(TaskError(ErrorKind.INPUT, "gone"))
     state.reservations.grow(0, "map", 1 << 30)
     parts = attrgetter("sampling", "temporary", "failed_inputs", "reservations")
