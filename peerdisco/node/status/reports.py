@@ -11,12 +11,10 @@ from dataclasses import asdict
 from msgspec import msgpack
 
 from peerdisco.machine import LogLine, Machine
-from peerdisco.node.coordination.agent.ledger import Ledger
-from peerdisco.node.coordination.job_groups import JobGroups
 from peerdisco.node.peers import Peers
 from peerdisco.node.runner import Runner
 from peerdisco.node.status.history import Sampler, SamplesWanted
-from peerdisco.node.status.usage import Usage, UsageReader
+from peerdisco.node.status.usage import CoordinatedJobs, SlotLedger, Usage, UsageReader
 from peerdisco_common.codec import Message, decode, encode
 from peerdisco_common.rest.activity import (
     EnvironmentView,
@@ -58,8 +56,8 @@ class Reports:
         machine: Machine,
         peers: Peers,
         runner: Runner,
-        ledger: Ledger,
-        jobs: JobGroups,
+        ledger: SlotLedger,
+        jobs: CoordinatedJobs,
         usage: UsageReader,
         own_view: Callable[[], MembershipView],
     ) -> None:

@@ -3,11 +3,11 @@
 `history.py` keeps past snapshots, and `api/cluster/metrics.py` exports the current one.
 """
 
+from collections import Counter
 from dataclasses import asdict
+from typing import Protocol
 
 from peerdisco.machine import Machine
-from peerdisco.node.coordination.agent.ledger import Ledger
-from peerdisco.node.coordination.job_groups import JobGroups
 from peerdisco.node.runner import Runner
 from peerdisco_common.codec import Message
 from peerdisco_dht import Storage
@@ -72,6 +72,29 @@ class Usage(Message, frozen=True, array_like=True):
     log_lines_dropped: int = 0
 
 
+class CoordinatedJobs(Protocol):
+    """The jobs that this node coordinates."""
+
+    ended: Counter[str]
+    """How many jobs have ended in each phase."""
+
+    def active(self) -> list[str]:
+        """Return the names of the unfinished jobs."""
+
+    def count_waiting_tasks(self) -> int:
+        """Return how many tasks of these jobs wait for a slot."""
+
+
+class SlotLedger(Protocol):
+    """Reports how busy this node's slots are; see `coordination/agent/ledger.py`."""
+
+    busy_slots: int
+
+    def busy_s(self) -> float: ...
+
+    def count_busy_by_attempt(self) -> dict[tuple[str, int], int]: ...
+
+
 class UsageReader:
     """Reads the `Usage` of this node from its components."""
 
@@ -79,9 +102,9 @@ class UsageReader:
         self,
         machine: Machine,
         runner: Runner,
-        ledger: Ledger,
+        ledger: SlotLedger,
         storage: Storage,
-        jobs: JobGroups,
+        jobs: CoordinatedJobs,
         groups: Groups,
     ) -> None:
         self._machine = machine
