@@ -19,7 +19,6 @@ from peerdisco.dataset.plan.python_steps import (
 )
 from peerdisco.dataset.plan.sql_steps import (
     Sort,
-    SqlStep,
     Step,
 )
 from peerdisco.dataset.planner_bugs import reporting_planner_bugs
@@ -88,7 +87,7 @@ def _with_shown_rows(node: Node, inputs: tuple[Node, ...]) -> Node:
 def warn_if_random_step_repeats(root: Node) -> None:
     """Warn if the query has a random expression that an earlier action already evaluated."""
     for node in walk(root):
-        for term in node.step.expressions if isinstance(node.step, SqlStep) else ():
+        for term in node.step.expressions:
             if term.is_random and node in _EXECUTED_NODES:
                 warn(
                     f"{term.shown} is random, and each action that computes it draws anew. To get "

@@ -141,9 +141,7 @@ def push_limit_before_calls(root: Node) -> Node:
     def push(node: Node, count: int) -> Node:
         step = node.step
         is_map = isinstance(step, Function) and step.method in ("map", "with_columns")
-        is_plain = isinstance(step, Project) and not any(
-            expression.unnests for expression in step.expressions
-        )
+        is_plain = isinstance(step, Project) and not step.unnests
         if len(readers[node]) > 1 or not (
             is_map or is_plain or isinstance(step, Tabulate | Settle | Rename | Drop)
         ):

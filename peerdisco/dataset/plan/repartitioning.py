@@ -20,9 +20,6 @@ class Repartition(Step):
     def shuffle_keys(self, _side: int) -> Keys | None:
         return ()
 
-    def partitioning(self, *_: Partitioning) -> Partitioning:
-        return None
-
 
 @dataclass(frozen=True, kw_only=True)
 class RoundRobin(Exchange):

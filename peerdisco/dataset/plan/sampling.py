@@ -128,7 +128,7 @@ def plan_sample(node: Node, draw: Draw) -> Node:
         case Tabulate():
             can_push = step.schema is not None and isinstance(node.inputs[0].step, Read)
         case Project():
-            can_push = not any(expression.unnests for expression in step.expressions)
+            can_push = not step.unnests
         case _:
             can_push = isinstance(step, Filter | Rename | Drop | Sort)
     return (

@@ -216,8 +216,7 @@ class DistinctParts(PartialAggregate):
 def plan_staged_aggregate(step: Aggregate) -> list[Step]:
     """Return the steps that replace an aggregation, or `[step]` if it cannot be divided."""
     trees, results = extract_aggregates(step.expressions)
-    is_random = any(expression.is_random for expression in step.expressions)
-    if is_random or not trees or not all(map(_can_merge, trees.values())):
+    if step.is_random or not trees or not all(map(_can_merge, trees.values())):
         return [step]
     details = tuple(map(describe_call, trees.values()))
     pairs = zip(details, trees, strict=True)

@@ -18,7 +18,6 @@ from peerdisco.dataset.plan.sql_steps import (
     Filter,
     Project,
     Sort,
-    SqlStep,
     Step,
 )
 from peerdisco.dataset.sources.listing import as_url
@@ -73,7 +72,7 @@ def _repeats_its_rows(node: Node) -> bool:
         return False
     if isinstance(step, Read):
         return not step.draws
-    if isinstance(step, SqlStep) and any(term.is_random for term in step.expressions):
+    if step.is_random:
         return False
     if isinstance(step, Project):
         return all(map(_is_column_or_cast, step.results.values()))

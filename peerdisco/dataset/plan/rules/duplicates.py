@@ -58,10 +58,7 @@ def _find_counted_nodes(root: Node) -> set[Node]:
 
 
 def _is_row_by_row(node: Node) -> bool:
-    step = node.step
-    return isinstance(step, Filter | Project) and not any(
-        expression.is_random for expression in step.expressions
-    )
+    return isinstance(node.step, Filter | Project) and not node.step.is_random
 
 
 def _has_integers(node: Node) -> bool:

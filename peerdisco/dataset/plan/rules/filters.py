@@ -132,10 +132,7 @@ def find_pushable_sides(
     step = node.step
     names = lowercase_names(condition.columns)
     candidates = [side for side, child in enumerate(node.inputs) if names <= child.names]
-    is_random = isinstance(step, SqlStep) and any(
-        expression.is_random for expression in step.expressions
-    )
-    if node in shared or is_random or not names:
+    if node in shared or step.is_random or not names:
         return ()
     match step:
         case Filter():

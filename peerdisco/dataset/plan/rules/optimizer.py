@@ -120,10 +120,7 @@ def push_down_top_k(root: Node) -> Node:
             first = plan_top_k(step, node.inputs[0], count)
             steps = map(_local_then_global, precompute_random_terms(first))
             return _chain_steps(node, chain.from_iterable(steps), *node.inputs)
-        is_row_by_row = isinstance(step, Project) and not any(
-            term.unnests for term in step.expressions
-        )
-        if is_row_by_row or isinstance(step, Rename | Drop):
+        if isinstance(step, Project | Rename | Drop) and not step.unnests:
             child = top_k(node.inputs[0], count)
             return None if child is None else node.over(child)
         return None
@@ -303,8 +300,7 @@ def _gets_rows(settle: Node) -> bool:
 
 def _is_divisible(step: Aggregate) -> bool:
     # With a random argument, the sum and the count of an average would see different values.
-    is_random = any(expression.is_random for expression in step.expressions)
-    return not is_random and split_aggregates(tuple(step.expressions)) is not None
+    return not step.is_random and split_aggregates(tuple(step.expressions)) is not None
 
 
 def _local_then_global(step: Step) -> list[Step]:

@@ -23,7 +23,7 @@ from pyarrow import types
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, find_consumers, rewrite_plan, walk
 from peerdisco.dataset.plan.rules.estimates import Estimates
-from peerdisco.dataset.plan.sql_steps import Aggregate, Arrange, Filter, Project, SqlStep
+from peerdisco.dataset.plan.sql_steps import Aggregate, Arrange, Filter, Project
 from peerdisco.dataset.tables.schemas import find_field
 
 REDUCED_ROWS_MIN = 1_000_000
@@ -98,7 +98,7 @@ def _copied_from(column: _Column) -> _Column | None:
     """Return the input column that a deterministic one-input step passes on, or None."""
     node, name = column
     step = node.step
-    if not isinstance(step, Filter | Project | Arrange | Aggregate) or _is_random(step):
+    if not isinstance(step, Filter | Project | Arrange | Aggregate) or step.is_random:
         return None
     if isinstance(step, Aggregate) and not step.keeps(name.lower()):
         return None
@@ -131,7 +131,7 @@ def _find_supersets(column: _Column) -> Iterator[_Column]:
 
 def _is_selective_scan(node: Node, estimates: Estimates) -> bool:
     estimate = estimates.of(node)
-    while isinstance(node.step, Filter) and not _is_random(node.step):
+    while isinstance(node.step, Filter) and not node.step.is_random:
         (node,) = node.inputs
     rows_max = min(REDUCER_ROWS_MAX, KEPT_FRACTION_MAX * estimate.table_rows)
     return node.is_plain_parquet and estimate.rows <= rows_max
@@ -145,10 +145,6 @@ def _insert_semi_join(path: list[_Column], reducer: _Column) -> Node:
     for later, _ in reversed(path[:-1]):
         node = later.over(node)
     return node
-
-
-def _is_random(step: SqlStep) -> bool:
-    return any(expression.is_random for expression in step.expressions)
 
 
 def _is_integer(column: _Column) -> bool:

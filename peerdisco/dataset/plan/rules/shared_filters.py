@@ -17,7 +17,7 @@ from collections.abc import Container, Iterator, Mapping, Sequence
 from peerdisco.dataset.plan.nodes import Node, find_consumers, rewrite_plan
 from peerdisco.dataset.plan.reshaping import Drop, Rename, find_input_column
 from peerdisco.dataset.plan.rules.filters import find_pushable_sides, may_raise_on
-from peerdisco.dataset.plan.sql_steps import Filter, Project, SqlStep
+from peerdisco.dataset.plan.sql_steps import Filter, Project
 from peerdisco.dataset.sql.conditions import conjunction, conjuncts, disjunction, rename_column
 from peerdisco.dataset.sql.expressions import Expression
 from peerdisco.dataset.tables.schemas import lowercase_names
@@ -69,7 +69,7 @@ def _collect_conditions(node: Node, consumers: Consumers) -> dict[str, list[Expr
     They are keyed by the column's lowercase name in the node's input.
     """
     step = node.step
-    if _is_random(node) or not isinstance(step, Filter | Project | Rename | Drop):
+    if step.is_random or not isinstance(step, Filter | Project | Rename | Drop):
         return {}
     is_followed = len(consumers[node]) == 1
     conditions: dict[str, list[Expression]] = {}
@@ -89,7 +89,7 @@ def _find_moves(
     node: Node, condition: Expression, shared: Container[Node]
 ) -> dict[int, Expression]:
     """Return the inputs to which a filter after `node` can move, with its condition for each."""
-    if node in shared or _is_random(node):
+    if node in shared or node.step.is_random:
         return {}
     if isinstance(node.step, Filter):
         return {0: condition} if _find_moves(node.inputs[0], condition, shared) else {}
@@ -109,8 +109,3 @@ def _insert_filter(node: Node, condition: Expression, shared: Container[Node]) -
             for side, child in enumerate(node.inputs)
         )
     )
-
-
-def _is_random(node: Node) -> bool:
-    expressions = node.step.expressions if isinstance(node.step, SqlStep) else ()
-    return any(expression.is_random for expression in expressions)

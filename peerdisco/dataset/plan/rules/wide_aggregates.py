@@ -58,7 +58,7 @@ def rewrite_wide_aggregates(root: Node) -> Node:
         is_fixed = node in fixed
         node = node.over(*inputs)
         step = node.step
-        if type(step) is not Aggregate or any(result.is_random for result in step.expressions):
+        if type(step) is not Aggregate or step.is_random:
             return node
         if _count_words(step, " FILTER (") >= FILTERS_MIN:
             results = {name: _replace_filters(result) for name, result in step.results.items()}

@@ -5,7 +5,6 @@ of step, may produce any number of rows. The second is a guess, which only choos
 """
 
 import re
-from collections.abc import Sequence
 
 from peerdisco.dataset.plan.exchanges import Exchange
 from peerdisco.dataset.plan.join_step import Join
@@ -30,7 +29,6 @@ from peerdisco.dataset.plan.sql_steps import (
     Step,
     Window,
 )
-from peerdisco.dataset.sql.expressions import Expression
 
 JOIN_GROWTH_MAX = 2
 """A join multiplies its rows if its estimate exceeds this multiple of its larger input."""
@@ -50,7 +48,7 @@ def never_adds_rows(step: Step) -> bool:
     if isinstance(step, Join):
         return step.only_filters or (step.asof is not None)
     if isinstance(step, SqlStep):
-        return isinstance(step, _SQL) and not any(term.unnests for term in step.expressions)
+        return isinstance(step, _SQL) and not step.unnests
     if isinstance(step, Function):
         return step.method in ("map", "filter", "with_columns")
     return isinstance(step, (Read, Exchange, Repartition, Union, Tabulate, Settle, Limit))
@@ -77,10 +75,8 @@ def unnests_generated_lists(node: Node) -> bool:
 
     Other lists have no more items than the input has values.
     """
-    if not (isinstance(node.step, Unnest) or any(term.unnests for term in _list_terms(node))):
+    if not (isinstance(node.step, Unnest) or node.step.unnests):
         return False
-    return any(_GENERATOR.search(term.text) for other in walk(node) for term in _list_terms(other))
-
-
-def _list_terms(node: Node) -> Sequence[Expression]:
-    return node.step.expressions if isinstance(node.step, SqlStep) else ()
+    return any(
+        _GENERATOR.search(term.text) for other in walk(node) for term in other.step.expressions
+    )

@@ -132,7 +132,7 @@ def _describe_unlisted_sql(node: Node, step: SqlStep) -> str:
     if isinstance(step, Unnest):
         unnests_list = not pa.types.is_struct(find_field(node.inputs[0].schema, step.name).type)
     else:
-        unnests_list = any(term.unnests for term in step.expressions) and not _is_rollup(node)
+        unnests_list = step.unnests and not _is_rollup(node)
     if unnests_list:
         return f"the step '{step}' unnests a list"
     if has_many_distinct_counts(step):
