@@ -11,6 +11,7 @@ from peerdisco.dataflow.columns.json_types import has_json
 from peerdisco.dataflow.remembered import remembered_rows, shown_rows
 from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node, rewrite_plan, walk
+from peerdisco.dataset.plan.order import find_order_origin
 from peerdisco.dataset.plan.python_steps import (
     Limit,
     RowFunction,
@@ -23,6 +24,7 @@ from peerdisco.dataset.plan.sql_steps import (
 )
 from peerdisco.dataset.planner_bugs import reporting_planner_bugs
 from peerdisco.dataset.sources.json_lines import is_json
+from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.tables.schemas import (
     UNKNOWN,
 )
@@ -40,6 +42,11 @@ def add_step(step: Step, *inputs: Node, **fields: Any) -> Node:
     """Return a node that applies a step. Raises BadQuery if the step is invalid or too deep."""
     is_internal = isinstance(step, Tabulate | Limit | Settle)
     return build_node(step, *(inputs if is_internal else map(check_depth, inputs)), **fields)
+
+
+def build_read(source: Source) -> Node:
+    """Create the plan node that reads a source."""
+    return build_node(source.read, source=source)
 
 
 def check_depth(node: Node) -> Node:
@@ -102,9 +109,7 @@ def check_unsorted(node: Node, method: str, remedy: str) -> None:
 
     Such a query works in pandas, and could appear to work here on small inputs.
     """
-    while len(node.inputs) == 1 and node.step.shuffle_keys(0) is None:
-        node = node.inputs[0]
-    if isinstance(node.step, Sort):
+    if isinstance(find_order_origin(node).step, Sort):
         raise BadQuery(
             f"{method} would not see the order of a sort before it: remove the sort, and {remedy}"
         )

@@ -137,9 +137,9 @@ def read(
     if resolved and filename:
         raise BadQuery(f"{resolved.name} holds remembered results, not files: leave out filename=")
 
-    def resolve(inputs: Input | Iterable[Input], columns: Columns | None) -> Source:
+    def resolve(inputs: Input | Iterable[Input]) -> Source:
         files = build_source(
-            LazyCluster(peer), inputs, format, columns, encoding, options, version, peer=peer
+            LazyCluster(peer), inputs, format, schema, encoding, options, version, peer=peer
         )
         return with_filename(files, filename) if filename else files
 
@@ -155,7 +155,7 @@ def read(
             same_contents=same_contents,
         )
         resolved = selection.read(LazyCluster(peer), resolve, schema)
-    resolved = resolved or resolve(source, schema)
+    resolved = resolved or resolve(source)
     return dataset_from_source(resolved, peer, schema if resolved.schema is None else None)
 
 

@@ -62,27 +62,9 @@ class Selection(NamedTuple):
     load: Load
     example: Delivery | None
 
-    def read(
-        self,
-        cluster: Cluster,
-        resolve: Callable[[Sequence[Input], Columns | None], Source],
-        declared: Columns | None,
-    ) -> Source:
+    def read(self, cluster: Cluster, inspect: Inspect, declared: Columns | None) -> Source:
         """Return a source for the good files, with their names and versions as columns."""
-        load, inspected = _inspect_good_files(self.load, lambda inputs: resolve(inputs, declared))
-        return self._complete(
-            cluster, load, inspected, lambda files: resolve(files, declared), declared
-        )
-
-    def _complete(
-        self,
-        cluster: Cluster,
-        load: Load,
-        source: Source | None,
-        inspect: Inspect,
-        declared: Columns | None,
-    ) -> Source:
-        """Find the columns if the new files do not show them, and add those that name the files."""
+        load, source = _inspect_good_files(self.load, inspect)
         if all(file.is_empty for file in load.files.values()):
             source = None
         if self.example and (source is None or _has_no_types(source)):

@@ -120,8 +120,7 @@ def _scan(
     layout = parse_footer(footers[0]).schema
     if not has_exact_columns(layout, schema):
         return None
-    names = set(schema.names)
-    columns = [index for index, column in enumerate(layout) if column.path in names]
+    columns = find_columns(layout, schema)
     rows = size = 0
     condition = ""
     needed_files = []
@@ -168,6 +167,12 @@ def _scan(
     hashed_bytes = estimate_hashed_bytes(rows, kept_bytes)
     query = Query(schema, text, {}, kept_bytes, hashed_bytes)
     return DirectScan(query, rows, size, dict(zip(paths, origins, strict=True)))
+
+
+def find_columns(layout: Any, schema: pa.Schema) -> list[int]:
+    """Return the positions of a schema's columns in the schema of a Parquet file."""
+    names = set(schema.names)
+    return [index for index, column in enumerate(layout) if column.path in names]
 
 
 def can_decode(metadata: Any, groups: Sequence[int], columns: Sequence[int]) -> bool:

@@ -21,6 +21,7 @@ from peerdisco.dataset.plan.exchanges import Ranges
 from peerdisco.dataset.plan.sorting import ColumnRanges
 from peerdisco.dataset.plan.sql_steps import KEY, sort_key
 from peerdisco.dataset.sql.engine import Engine, Query, Stream
+from peerdisco.dataset.tables.rows import take_bytes
 from peerdisco.functions.contributions import contribute, contributions, total
 from peerdisco.functions.task import Task
 
@@ -219,14 +220,7 @@ def _pad(keys: pa.ChunkedArray, width: int) -> Any:
 
 
 def _coalesce(tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
-    pending = []
-    size = 0
-    for table in tables:
-        pending.append(table)
-        size += table.nbytes
-        if size >= GATHERED_BYTES:
-            yield pa.concat_tables(pending)
-            pending = []
-            size = 0
-    if pending:
+    """Concatenate consecutive tables until they have at least `GATHERED_BYTES`."""
+    tables = iter(tables)
+    while pending := take_bytes(tables, GATHERED_BYTES - 1)[0]:
         yield pa.concat_tables(pending)

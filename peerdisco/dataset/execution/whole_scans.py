@@ -74,8 +74,7 @@ def find_scan_obstacle(source: Source, files: Sequence[File], schema: pa.Schema)
         return "it is not plain Parquet"
     if source.read.declared:
         return "schema= converts its columns"
-    places = (file.place for file in files)
-    if not all(isinstance(place, Path) or place[0].startswith((FILE, BLOB)) for place in places):
+    if not all(file.is_path_or_at(FILE, BLOB) for file in files):
         return "its files are not on the nodes"
     for field in (field for field in schema if field.name != FILLER):
         if not direct_scans.is_plain(field):
@@ -89,7 +88,7 @@ def find_scan_obstacle(source: Source, files: Sequence[File], schema: pa.Schema)
         return "its rows are too wide"
     for footer in islice((each for each in source.statistics.footers if each.num_rows), 1):
         groups = _list_groups_with_rows(footer)[:1]
-        columns = _find_columns(footer, schema)
+        columns = direct_scans.find_columns(footer.schema, schema)
         if not _has_trusted_bounds(footer, groups, columns):
             return "its files lack reliable statistics"
         if not direct_scans.can_decode(footer, groups, columns):
@@ -204,7 +203,7 @@ def _check(file: BinaryIO, footer: bytes, schema: pa.Schema) -> _Checked | None:
     present = pa.schema(field for field in schema if field.name in stored.names)
     if not direct_scans.has_exact_columns(metadata.schema, present):
         return None
-    columns = _find_columns(metadata, present)
+    columns = direct_scans.find_columns(metadata.schema, present)
     groups = _list_groups_with_rows(metadata)
     if not _has_trusted_bounds(metadata, groups, columns):
         return None
@@ -218,11 +217,6 @@ def _check(file: BinaryIO, footer: bytes, schema: pa.Schema) -> _Checked | None:
 def _list_groups_with_rows(metadata: Any) -> list[int]:
     """Return the row groups that have rows. An empty row group has no statistics to check."""
     return [n for n in range(metadata.num_row_groups) if metadata.row_group(n).num_rows]
-
-
-def _find_columns(metadata: Any, schema: pa.Schema) -> list[int]:
-    names = set(schema.names)
-    return [index for index, column in enumerate(metadata.schema) if column.path in names]
 
 
 def _has_trusted_bounds(metadata: Any, groups: Sequence[int], columns: Sequence[int]) -> bool:

@@ -4,7 +4,7 @@ Plans are immutable, so optimizer rules return new plans. A node with several co
 and is computed only once. `binding.py` computes schemas, and `rules/` optimizes plans.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, cast
 from weakref import WeakKeyDictionary
@@ -140,6 +140,9 @@ def walk[N: Node](*roots: N) -> list[N]:
         elif node not in visited:
             path += [(node, True), *((cast("N", child), False) for child in reversed(node.inputs))]
     return list(visited)
+
+
+type Consumers = Mapping[Node, Sequence[Node]]
 
 
 def find_consumers(root: Node) -> dict[Node, list[Node]]:

@@ -1,6 +1,6 @@
 """Planning for Hive-style partition folders: partitioned writes and partition pruning."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -84,14 +84,10 @@ def skip_folders(root: Node, listed: Callable[[Source], list[File]]) -> Node:
         except BadQuery:  # the tasks will report it
             return node
         files = listed(source)  # List again, to include files that were added since `read`.
-        kept = [file.job_input for file in files if file.name not in excluded]
-        if len(kept) == len(files):
-            return node
         names = ", ".join(
             dict.fromkeys(name for condition in conditions for name in condition.columns)
         )
-        skipped = f"skip {len(files) - len(kept)} of {len(files)} files by the folders of {names}"
-        return replace(node, source=replace(source, inputs=kept, skipped=skipped))
+        return _skip_files(node, source, files, excluded, f"the folders of {names}")
 
     return rewrite_plan(root, rewrite)
 
@@ -104,15 +100,21 @@ def skip_by_metadata(root: Node, listed: Callable[[Source], list[File]]) -> Node
         if source is None or source.find_excluded is None or not source.bounds:
             return node.over(*inputs)
         excluded = source.find_excluded(source.bounds)
-        files = listed(source)
-        kept = [file.job_input for file in files if file.name not in excluded]
-        if len(kept) == len(files):
-            return node
-        skipped = f"skip {len(files) - len(kept)} of {len(files)} files by the table's metadata"
-        skipped = "; ".join(filter(None, (source.skipped, skipped)))
-        return replace(node, source=replace(source, inputs=kept, skipped=skipped))
+        return _skip_files(node, source, listed(source), excluded, "the table's metadata")
 
     return rewrite_plan(root, rewrite)
+
+
+def _skip_files(
+    read: Node, source: Source, files: Sequence[File], excluded: Container[str], reason: str
+) -> Node:
+    """Remove the excluded files from a scan's source, and note the reason for `explain`."""
+    kept = [file.job_input for file in files if file.name not in excluded]
+    if len(kept) == len(files):
+        return read
+    skipped = f"skip {len(files) - len(kept)} of {len(files)} files by {reason}"
+    skipped = "; ".join(filter(None, (source.skipped, skipped)))
+    return replace(read, source=replace(source, inputs=kept, skipped=skipped))
 
 
 def excluded_files(

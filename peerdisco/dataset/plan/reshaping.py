@@ -30,16 +30,14 @@ def find_input_column(step: Step, name: str) -> str | None:
 
     Returns None if the column is computed, or if the step does more than select columns.
     """
-    if not isinstance(step, Project | Rename | Drop):
-        return None
-    if step.keeps(name):
+    if isinstance(step, Project | Rename | Drop) and step.keeps(name):
         return name
+    if not isinstance(step, Project | Rename):
+        return None
     outputs = step.results if isinstance(step, Project) else step.names
     origins = (step.origin(output) for output in outputs if output.lower() == name)
     origin = next(origins, None)
-    if origin is None or isinstance(step, Drop):
-        return None
-    return origin.columns[0] if origin.is_column else None
+    return origin.columns[0] if origin and origin.is_column else None
 
 
 @dataclass(frozen=True)

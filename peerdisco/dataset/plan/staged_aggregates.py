@@ -24,7 +24,7 @@ from peerdisco.dataset.plan.sql_steps import (
     Keys,
     PartialAggregate,
     Step,
-    output_columns,
+    find_types,
     part_name,
 )
 from peerdisco.dataset.sql.engine import Engine, quoted
@@ -247,12 +247,6 @@ def describe_call(tree: Tree) -> Call:
         tree_to_sql(tree["filter"]) if tree["filter"] else "true",
         tree["distinct"],
     )
-
-
-def find_types(engine: Engine, schema: pa.Schema, values: Sequence[str]) -> list[str]:
-    """Return the SQL type of each expression, for rows with the given schema."""
-    statement = f"SELECT {', '.join(values)} FROM {FIRST}"
-    return [str(kind) for _, kind in output_columns(engine, statement, schema)] if values else []
 
 
 def _name_all(columns: Mapping[str, str]) -> str:

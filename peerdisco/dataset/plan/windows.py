@@ -4,7 +4,7 @@ Each distinct partitioning and order becomes one `Window` step, which adds hidde
 step evaluates the rest of the expression, and drops those columns.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from peerdisco.dataset.plan.binding import build_node
@@ -17,6 +17,7 @@ from peerdisco.dataset.sql.expressions import Expression, Sql, column
 from peerdisco.dataset.sql.windows import WindowCall, Windows
 from peerdisco.dataset.tables.schemas import UNKNOWN, lowercase_names
 from peerdisco.errors import BadQuery
+from peerdisco_common.grouping import group_by
 
 type Results = Mapping[str, str | Sql | None]
 """The SQL of each output column, or None for a column that is passed through unchanged."""
@@ -96,7 +97,7 @@ def add_window_steps(node: Node, windows: Windows) -> Node:
     _check_unnested([*windows.terms.values(), *(call.expression for call in windows.calls)])
     if windows.terms:
         node = build_node(Project(windows.terms, keeps_others=True), node)
-    for calls in _group_by_sort(windows.calls):
+    for calls in group_by(sorted(windows.calls, key=_evaluation_order), _identify_sort).values():
         keys = calls[0].keys
         order = calls[0].order
         if not has_order(node, keys, as_written=True):
@@ -123,12 +124,9 @@ def _check_unordered(node: Node, calls: Sequence[WindowCall]) -> None:
             )
 
 
-def _group_by_sort(calls: Sequence[WindowCall]) -> Iterator[list[WindowCall]]:
-    groups: dict[object, list[WindowCall]] = {}
-    for call in sorted(calls, key=_evaluation_order):
-        sort = lowercase_names(call.keys), *((term.text, term.order) for term in call.order)
-        groups.setdefault(sort, []).append(call)
-    yield from groups.values()
+def _identify_sort(call: WindowCall) -> tuple[object, ...]:
+    """Return a key that is equal for calls with the same partitions and order."""
+    return lowercase_names(call.keys), *((term.text, term.order) for term in call.order)
 
 
 def _evaluation_order(call: WindowCall) -> tuple[int, ...]:

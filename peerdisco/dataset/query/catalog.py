@@ -22,13 +22,14 @@ from peerdisco.dataset.plan.nodes import Node, find_loads, walk
 from peerdisco.dataset.plan.python_steps import Function
 from peerdisco.dataset.plan.sql_steps import Project
 from peerdisco.dataset.query.file_functions import call_file_function
-from peerdisco.dataset.query.folder_columns import expand_home, list_folder_columns
+from peerdisco.dataset.query.folder_columns import list_folder_columns
 from peerdisco.dataset.query.grammar import NAME_PARTS_MAX, refuse
 from peerdisco.dataset.query.parsing import Name
 from peerdisco.dataset.query.planning.nodes import add_step
 from peerdisco.dataset.query.script import Script, lowercase
 from peerdisco.dataset.results import Rows
 from peerdisco.dataset.sources.deliveries import COLUMNS
+from peerdisco.dataset.sources.folders import expand_home
 from peerdisco.dataset.sources.json_lines import is_json
 from peerdisco.dataset.sql.expressions import Tree, column, tree_to_sql
 from peerdisco.dataset.tables.schemas import UNKNOWN, lowercase_names, visible_names
@@ -129,7 +130,7 @@ class Catalog:
         For a Parquet pattern, the partition columns are included only if the query names one of
         them, as listed in `mentioned`.
         """
-        location = expand_home(location)
+        location = str(expand_home(location))
 
         def read_source() -> Dataset:
             is_pattern = re.search(r"[*?[]", location) and location.endswith(("*", *PARQUET))

@@ -14,11 +14,13 @@ from peerdisco.client.resolve import LazyCluster, Peer
 from peerdisco.dataset.creating import read
 from peerdisco.dataset.dataset import Dataset
 from peerdisco.dataset.query.advice import advise_for_sql
-from peerdisco.dataset.query.folder_columns import expand_home, list_folder_columns
+from peerdisco.dataset.query.folder_columns import list_folder_columns
 from peerdisco.dataset.query.grammar import file_format, refuse, table_path
 from peerdisco.dataset.query.trees import column_name, string_constant, template
 from peerdisco.dataset.sources.csv.source import read_column_names
+from peerdisco.dataset.sources.csv.texts import number_columns
 from peerdisco.dataset.sources.files import list_files
+from peerdisco.dataset.sources.folders import expand_home
 from peerdisco.dataset.sql.engine import planning_engine
 from peerdisco.dataset.sql.expressions import (
     Sql,
@@ -120,7 +122,7 @@ class _Call:
         self.paths: list[str] = paths if isinstance(paths, list) else [paths]
         if not self.paths or not all(isinstance(path, str) for path in self.paths):
             raise BadQuery(f"{self.function} takes one path or a list of paths, and named options")
-        self.paths = list(map(expand_home, self.paths))
+        self.paths = [str(expand_home(path)) for path in self.paths]
 
     def _add_option(self, written: str, tree: Tree) -> None:
         name = _SYNONYMS.get(written, written)
@@ -279,10 +281,7 @@ class _CsvCall:
         """The names that `read` gives to the columns."""
         if self._has_header is not False:
             return self._read_first_row(may_skip_titles=self._has_header is None)
-        if self._names:
-            return self._names
-        count = len(self._read_first_row(count=1))
-        return [f"column{number:0{len(str(count - 1))}}" for number in range(count)]
+        return self._names or number_columns(len(self._read_first_row(count=1)))
 
     def _read_first_row(
         self, count: int | None = None, *, may_skip_titles: bool = False

@@ -3,7 +3,6 @@
 A query can name them, but `*` leaves them out, as `read` does for a pattern.
 """
 
-import os
 from collections.abc import Callable, Iterator, Sequence
 from urllib.parse import unquote
 
@@ -15,12 +14,6 @@ from peerdisco.dataset.sources.files import list_files
 from peerdisco.dataset.sql.expressions import Tree
 from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.spec.writing.table_folders import PARQUET, partition_folders
-
-
-def expand_home(location: str) -> str:
-    """Replace a leading `~/` with the home folder."""
-    is_in_home = location.startswith("~/") and not os.path.exists("~")
-    return os.path.expanduser(location) if is_in_home else str(location)
 
 
 def list_folder_columns(locations: Sequence[str], peer: Peer) -> list[str]:

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import Any, NoReturn
 
 from peerdisco.dataset.query.trees import LOCATIONS
-from peerdisco.dataset.sql.expressions import Tree
+from peerdisco.dataset.sql.expressions import Tree, walk_tree
 from peerdisco.errors import BadQuery
 
 _CALL = "function_name schema catalog qualified_name arguments distinct is_legacy_function_call"
@@ -136,14 +136,7 @@ def refuse(construct: str, remedy: str) -> NoReturn:
 
 def walk_syntax(root: Any) -> Iterator[Tree]:
     """Yield every dictionary in a syntax tree, parents before children."""
-    pending = [root]
-    while pending:
-        part = pending.pop()
-        if isinstance(part, dict):
-            yield part
-            pending += reversed(part.values())
-        elif isinstance(part, list):
-            pending += reversed(part)
+    return walk_tree(root, with_clauses=True)
 
 
 def table_mentions(root: Tree) -> list[str]:

@@ -19,10 +19,10 @@ from peerdisco.dataset.query.parsing import (
     parse_statement,
     split_statements,
 )
+from peerdisco.dataset.sql.comments import find_comment_end
 from peerdisco.errors import BadQuery
 
 _TOKEN = re.compile(r'(?:\s|--[^\n\r]*)*+(/\*|"(?:[^"]|"")+"|\'[^\']*\'|[\w$]+|.?)', re.DOTALL)
-_COMMENT_MARK = re.compile(r"/\*|\*/")
 _DEFAULT_SCHEMAS = (("main",), ("memory", "main"), ("temp",), ("temp", "main"))
 _SEARCH_PATH = re.compile(r"(\w+)(\s*,\s*(main|public))?", re.IGNORECASE)
 
@@ -108,17 +108,9 @@ class _Words:
     def _match(self) -> re.Match[str]:
         match = _TOKEN.match(self.rest)
         while match and match[1] == "/*":
-            match = _TOKEN.match(self.rest, self._find_comment_end(match.start(1)))
+            match = _TOKEN.match(self.rest, find_comment_end(self.rest, match.start(1)))
         assert match is not None
         return match
-
-    def _find_comment_end(self, start: int) -> int:
-        depth = 0  # Comments can be nested.
-        for mark in _COMMENT_MARK.finditer(self.rest, start):
-            depth += 1 if mark[0] == "/*" else -1
-            if not depth:
-                return mark.end()
-        return len(self.rest)
 
     @property
     def is_at_end(self) -> bool:

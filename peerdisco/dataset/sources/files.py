@@ -62,6 +62,10 @@ class File:
     name: str
     place: Path | Sequence[str]
 
+    def is_path_or_at(self, *schemes: str) -> bool:
+        """Return True if the file is a local path, or if its URL has one of these schemes."""
+        return isinstance(self.place, Path) or self.place[0].startswith(schemes)
+
     def open(self, cluster: Cluster) -> IO[bytes]:
         """Open the file for binary reading, with seek support if possible.
 

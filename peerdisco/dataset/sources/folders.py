@@ -14,11 +14,18 @@ from peerdisco.client.jobs.shared_files import shared_path, shared_url
 from peerdisco.client.steps.current import read_recorded
 from peerdisco.client.storage.folders import local_table
 from peerdisco.spec.writing.written_output import SUCCESS, TEMPORARY, WRITES
+from peerdisco_common.local_paths import with_slashes
 from peerdisco_common.urls import FILE
 
 _CLUTTER = ("desktop.ini", "thumbs.db", "__macosx")
 _CLUTTER_PREFIXES = (".", "~$")
 """Names that desktops add. Excel keeps a file such as `~$sales.xlsx` beside an open workbook."""
+
+
+def expand_home(entry: Input) -> Input:
+    """Replace a leading `~` with the home folder, as pandas and DuckDB do."""
+    is_in_home = isinstance(entry, str | Path) and with_slashes(entry).startswith("~/")
+    return os.path.expanduser(str(entry)) if is_in_home and not os.path.exists("~") else entry
 
 
 def path_of(entry: Input) -> str:

@@ -4,7 +4,6 @@ Parquet and CSV schemas are combined from all files, so that every task uses the
 """
 
 import glob
-import os
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -31,7 +30,7 @@ from peerdisco.dataset.sources.delta.direct_reads import check_direct_read
 from peerdisco.dataset.sources.delta.source import delta_source, is_delta_table
 from peerdisco.dataset.sources.excel.source import excel_source
 from peerdisco.dataset.sources.files import File, list_files, warn_of_folders
-from peerdisco.dataset.sources.folders import is_plain_folder
+from peerdisco.dataset.sources.folders import expand_home, is_plain_folder
 from peerdisco.dataset.sources.formats import (
     ARROW,
     DELTA,
@@ -102,7 +101,7 @@ def build_source(
     inputs: list[Input] = [location] if isinstance(location, str | Path) else list(location)
     if any(map(_is_from_pyiceberg, inputs)):
         raise BadInput("read takes one Iceberg table, not a list: read each table, and call union")
-    inputs = list(map(_expand_home, inputs))
+    inputs = list(map(expand_home, inputs))
     url = next((text for text in map(str, inputs) if text.startswith("ddfs://")), None)
     if url:
         tag = url.removeprefix("ddfs://").strip("/").replace("/", ":")
@@ -165,7 +164,7 @@ def list_plain_inputs(
     """Return the inputs of a `read` with `not_in`. Raises BadInput unless they are plain files."""
     is_single = isinstance(location, str | Path) or _is_from_pyiceberg(location)
     entries: Any = [location] if is_single else location
-    inputs = list(map(_expand_home, entries))
+    inputs = list(map(expand_home, entries))
     is_table = any(_is_from_pyiceberg(entry) or _is_delta(str(entry)) for entry in inputs)
     if is_table or file_format == DELTA or version is not None:
         raise BadInput(NOT_FOR_TABLES)
@@ -245,12 +244,6 @@ def _with_reader(
 
 def _with_absolute_path(file: File) -> File:
     return replace(file, place=file.place.absolute()) if isinstance(file.place, Path) else file
-
-
-def _expand_home(entry: Input) -> Input:
-    """Replace a leading `~` with the home folder, as pandas and DuckDB do."""
-    is_in_home = isinstance(entry, str | Path) and with_slashes(entry).startswith("~/")
-    return os.path.expanduser(str(entry)) if is_in_home and not os.path.exists("~") else entry
 
 
 def _is_delta(location: str) -> bool:

@@ -527,13 +527,16 @@ def _deserialized(document: str) -> str:
     return unfold_lists(_convert("json_deserialize_sql", document))
 
 
-def walk_tree(part: Any) -> Iterator[Tree]:
-    """Yield every expression node of a syntax tree, parents before children."""
+def walk_tree(part: Any, *, with_clauses: bool = False) -> Iterator[Tree]:
+    """Yield every expression node of a syntax tree, parents before children.
+
+    `with_clauses` also yields all other dictionaries, such as tables and modifiers.
+    """
     pending = [part]
     while pending:
         part = pending.pop()
         if isinstance(part, dict):
-            if "class" in part:
+            if with_clauses or "class" in part:
                 yield part
             pending += reversed(part.values())
         elif isinstance(part, list):

@@ -16,6 +16,7 @@ from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.execution.running import Run
 from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node
+from peerdisco.dataset.plan.order import find_order_origin
 from peerdisco.dataset.plan.partitions import Partition
 from peerdisco.dataset.plan.sql_steps import Sort
 from peerdisco.dataset.sources.listing import Listing
@@ -127,10 +128,7 @@ def add_partition_step(rows: Node, keys: tuple[str, ...]) -> Node:
         return rows
     if isinstance(rows.step, Sort) and rows.step.count is None:
         return build_node(Partition(keys, rows.step.order), *rows.inputs)
-    node = rows
-    while len(node.inputs) == 1 and node.step.shuffle_keys(0) is None:
-        node = node.inputs[0]
-    if isinstance(node.step, Sort):
+    if isinstance(find_order_origin(rows).step, Sort):
         raise BadQuery(
             "partition_by would lose the order of an earlier sort: make a sort the last step "
             "before write, which orders the rows within each file"

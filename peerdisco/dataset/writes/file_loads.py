@@ -19,7 +19,7 @@ from peerdisco.client.job import Job
 from peerdisco.client.jobs.receipts import Receipt
 from peerdisco.client.resolve import Peer
 from peerdisco.client.table_ids import table_id
-from peerdisco.dataset.building import add_schema_step
+from peerdisco.dataset.building import add_schema_step, build_read
 from peerdisco.dataset.execution.finished import Result
 from peerdisco.dataset.execution.running import pin_listings
 from peerdisco.dataset.execution.skipped_files import run_on_whole_files
@@ -145,13 +145,13 @@ def _prepare(rows: Node, fraction_max: float | None) -> Node:
     """Return the query that computes a load's rows."""
     if is_idle_load(rows):  # The query might not fit the columns, which are only a guess.
         nothing = replace(items_source([], None, 1), loads=find_loads(rows))
-        return add_schema_step(build_node(nothing.read, source=nothing), None)
+        return add_schema_step(build_read(nothing), None)
     if not fraction_max:
         return rows
     # The fraction applies to all files of the source, since the only new file may be the bad one.
     # The job itself then needs just one input that succeeds.
     nothing = items_source(pa.table({NAME: pa.array([], pa.string())}), None, 1)
-    return build_node(Union(), rows, build_node(nothing.read, source=nothing))
+    return build_node(Union(), rows, build_read(nothing))
 
 
 def _check_files_are_empty(rows: Node, names: Collection[str], compute: Compute) -> None:
@@ -167,7 +167,7 @@ def _check_files_are_empty(rows: Node, names: Collection[str], compute: Compute)
             own = replace(
                 source, inputs=[entry for file in files for entry in file.inputs], loads=()
             )
-            read = build_node(own.read, source=own)
+            read = build_read(own)
             found = dict(
                 _list_files(read if read.is_typed else add_schema_step(read, None), compute)
             )
@@ -191,9 +191,8 @@ def read_record(
             f"{target} has rows, but not the columns {NAME} and {VERSION}, so it cannot tell which "
             "files it has. Load the files into a new tag"
         )
-    source = table.source(paths, table.schema)
     record: dict[str, frozenset[str]] = {}
-    for name, version in _list_files(build_node(source.read, source=source), compute):
+    for name, version in _list_files(build_read(table.source(paths, table.schema)), compute):
         if name is not None:
             record[name] = record.get(name, frozenset()) | {version or ""}
     return record

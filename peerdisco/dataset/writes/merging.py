@@ -25,6 +25,7 @@ from peerdisco.client.job import Job
 from peerdisco.client.resolve import Peer
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.columns.folders import decode_note
+from peerdisco.dataset.building import build_read
 from peerdisco.dataset.execution.finished import Result
 from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.plan.binding import build_node
@@ -171,8 +172,7 @@ class Merge:
         is_load = column or has_rows or reloading.is_filtered_by_interval(query)
         if not paths:
             return 0 if is_load else None
-        source = self._source(paths)
-        old_rows = match.matching(build_node(source.read, source=source))
+        old_rows = match.matching(build_read(self._source(paths)))
         compute = partial(self._jobs.compute, _CHECK)
         if column:
             return reloading.check_counts(request, column, old_rows, match.new_rows, compute)
@@ -223,8 +223,7 @@ class Merge:
             paths = self._find(match, paths)
             if paths:
                 self._check_columns(paths)
-                source = self._source(paths)
-                kept_rows = match.others(build_node(source.read, source=source))
+                kept_rows = match.others(build_read(self._source(paths)))
                 rows = build_node(Union(), kept_rows, replace(rows))
         if self._order is not None:
             rows = build_node(self._order, rows)
@@ -257,8 +256,7 @@ class Merge:
         self._replaced_rows = 0
         if not paths:
             return []
-        source = with_filename(self._source(paths), _FILE)
-        matches = match.matching(build_node(source.read, source=source))
+        matches = match.matching(build_read(with_filename(self._source(paths), _FILE)))
         counts = self._jobs.compute(_FIND, aggregate(matches, (_FILE,), {"rows": "count(*)"}))
         self._replaced_rows = sum(counts["rows"].to_pylist())
         names = {file.rpartition("/")[2] for file in counts[_FILE].to_pylist()}

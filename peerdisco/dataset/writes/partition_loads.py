@@ -10,6 +10,7 @@ from typing import Any
 from peerdisco.client.job import Job
 from peerdisco.client.resolve import Peer
 from peerdisco.dataflow.columns.folders import decode_note, folder_of
+from peerdisco.dataset.building import build_read
 from peerdisco.dataset.execution.running import Run
 from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node
@@ -46,9 +47,9 @@ def load_partitions(
     removed = 0
     if paths := _list_replaced_parts(table, new_rows, compute):
         parts = [table.parts[path] for path in paths]
-        removed = check_rows_are_own(request, parts, _read_parts(table, paths), compute)
-    source = staged.source()
-    stored = build_node(source.read, source=source)
+        old_rows = build_read(table.source(paths, table.schema))
+        removed = check_rows_are_own(request, parts, old_rows, compute)
+    stored = build_read(staged.source())
     job = write(
         jobs.run(), build_node(rows.step, stored) if isinstance(rows.step, Sort) else stored
     )
@@ -64,8 +65,3 @@ def _list_replaced_parts(table: Table, new_rows: Node, compute: Compute) -> list
     ]
     replaced = in_partitions((part.folder for part in table.parts.values()), written)
     return [path for path in table.paths_with_rows if table.parts[path].folder in replaced]
-
-
-def _read_parts(table: Table, paths: list[str]) -> Node:
-    source = table.source(paths, table.schema)
-    return build_node(source.read, source=source)

@@ -29,7 +29,7 @@ from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.execution.running import Run, pin_listings
 from peerdisco.dataset.plan.nodes import Node, has_unsampled_column, is_from_csv, walk
 from peerdisco.dataset.sources.files import list_files, list_locations
-from peerdisco.dataset.sources.folders import is_plain_folder, path_of
+from peerdisco.dataset.sources.folders import expand_home, is_plain_folder, path_of
 from peerdisco.dataset.sources.formats import EXCEL
 from peerdisco.dataset.sources.listing import Listing
 from peerdisco.dataset.writes import forgotten_mode, notices, reloading, repeating
@@ -131,8 +131,7 @@ def _write_parts(run: Run, rows: Node, request: Request, listings: Sequence[List
 
 
 def _write_file(run: Run, rows: Node, target: str, form: str) -> Job:
-    if with_slashes(target).startswith("~/") and not Path("~").exists():
-        target = os.path.expanduser(target)
+    target = str(expand_home(target))
     if with_slashes(target).endswith("/") or Path(target).is_dir():
         raise BadJob(
             f"cannot write {target}: a plain path must name one file, not a folder. To write "

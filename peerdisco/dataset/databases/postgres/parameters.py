@@ -15,13 +15,13 @@ from psycopg.adapt import Dumper, PyFormat, Transformer
 from peerdisco.dataset.databases.postgres.connecting import Connection
 from peerdisco.dataset.databases.postgres.session import describe_statement
 from peerdisco.dataset.databases.statement import Statement
+from peerdisco.dataset.sql.comments import find_comment_end
 from peerdisco.errors import BadQuery
 
 _WITH_ESCAPES = r"'(?:[^'\\]|\\.|'')*'"
 _QUOTED_OR_COMMENT = (
     rf"""\b[eE]{_WITH_ESCAPES}|'[^']*'|"[^"]*"|(?<![\w$])(\$\w*\$).*?\1|--[^\r\n]*|/\*"""
 )
-_COMMENT_DELIMITER = re.compile(r"/\*|\*/")
 _PLACEHOLDER = re.compile(r"%(?:\(([^)]*)\))?[sbt]")
 _PERCENT_OR_PLACEHOLDER = re.compile(f"%%|{_PLACEHOLDER.pattern}")
 
@@ -105,7 +105,7 @@ def _check_text(connection: Connection, statement: Statement) -> str:
     end = 0
     while match := quoted_or_comment.search(text, end):
         pieces.append(text[end : match.start()])
-        end = _find_comment_end(text, match.start()) if match[0] == "/*" else match.end()
+        end = find_comment_end(text, match.start()) if match[0] == "/*" else match.end()
         enclosed = text[match.start() : end]
         if statement.parameters is not None and _PLACEHOLDER.search(enclosed.replace("%%", "")):
             raise BadQuery(
@@ -115,13 +115,3 @@ def _check_text(connection: Connection, statement: Statement) -> str:
         pieces.append((" " if enclosed.startswith(("--", "/*")) else "x") * len(enclosed))
     code = "".join([*pieces, text[end:]]).rstrip()
     return text[: len(code) - 1] if code.endswith(";") else text
-
-
-def _find_comment_end(text: str, start: int) -> int:
-    """Return the position after a block comment, which may contain other block comments."""
-    depth = 0
-    for delimiter in _COMMENT_DELIMITER.finditer(text, start):
-        depth += 1 if delimiter[0] == "/*" else -1
-        if depth == 0:
-            return delimiter.end()
-    return len(text)

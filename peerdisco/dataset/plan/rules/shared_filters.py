@@ -12,9 +12,9 @@ Each column gets a condition of its own, since each column can move to a differe
 `filters.py`, only conditions that cannot raise an error are moved, and never past a random step.
 """
 
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator
 
-from peerdisco.dataset.plan.nodes import Node, find_consumers, rewrite_plan
+from peerdisco.dataset.plan.nodes import Consumers, Node, find_consumers, rewrite_plan
 from peerdisco.dataset.plan.reshaping import Drop, Rename, find_input_column
 from peerdisco.dataset.plan.rules.filters import find_pushable_sides, may_raise_on
 from peerdisco.dataset.plan.sql_steps import Filter, Project
@@ -24,8 +24,6 @@ from peerdisco.dataset.tables.schemas import lowercase_names
 
 CONSUMERS_MAX = 16
 """A node with more consumers gets no filter, which would be slow to plan and drop few rows."""
-
-type Consumers = Mapping[Node, Sequence[Node]]
 
 
 def push_shared_filters(root: Node) -> Node:

@@ -18,8 +18,8 @@ from dataclasses import replace
 from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node, rewrite_plan
 from peerdisco.dataset.plan.python_steps import Union
-from peerdisco.dataset.plan.sql_steps import Aggregate, Project, Step
-from peerdisco.dataset.plan.staged_aggregates import EXACT_TYPES, describe_call, find_types
+from peerdisco.dataset.plan.sql_steps import Aggregate, Project, Step, find_types
+from peerdisco.dataset.plan.staged_aggregates import EXACT_TYPES, describe_call
 from peerdisco.dataset.plan.stateful import find_nodes_before_state
 from peerdisco.dataset.sql.engine import planning_engine, quoted
 from peerdisco.dataset.sql.expressions import (

@@ -6,11 +6,9 @@ Each arrow is an exchange that keeps the order of the rows. SQL steps and furthe
 share the small tasks. Other Python functions and the query's result receive gathered rows.
 """
 
-from collections.abc import Mapping, Sequence
-
 from peerdisco.dataset.plan.dividing import LARGE_TASK_ROWS, Divide, Parallel
 from peerdisco.dataset.plan.exchanges import Exchange
-from peerdisco.dataset.plan.nodes import Node, find_consumers
+from peerdisco.dataset.plan.nodes import Consumers, Node, find_consumers
 from peerdisco.dataset.plan.python_steps import BatchFunction, Function, Limit
 from peerdisco.dataset.plan.stateful import may_keep_state
 
@@ -22,8 +20,6 @@ GROUP_BATCHES = 4
 GROUP_FILES_MIN = 16
 GROUP_FILES_MAX = 256
 """A group of files that are one row each fills this many batches on average, within the limits."""
-
-type Consumers = Mapping[Node, Sequence[Node]]
 
 
 def get_parallel(node: Node) -> Parallel | None:

@@ -13,7 +13,7 @@ compute a value that they would not have computed otherwise, and so raise no new
 """
 
 import enum
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Sequence
 from dataclasses import replace
 from functools import cache
 from typing import TYPE_CHECKING, Any
@@ -22,7 +22,7 @@ import pyarrow as pa
 
 from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, SmallSide
 from peerdisco.dataset.plan.join_step import Join
-from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
+from peerdisco.dataset.plan.nodes import Consumers, Node, find_consumers, walk
 from peerdisco.dataset.plan.programs import KeyPair, PrunedScan
 from peerdisco.dataset.plan.python_steps import Limit, Read, Union
 from peerdisco.dataset.plan.reshaping import Drop, Rename, Unnest, find_input_column
@@ -47,8 +47,6 @@ from peerdisco.spec.messages.stage_messages import Pruning
 if TYPE_CHECKING:
     from peerdisco.dataset.plan.stages.lowering import PhysicalPlan, Stage
     from peerdisco.dataset.sources.source import Source
-
-type Consumers = Mapping[Node, Sequence[Node]]
 
 
 class _Loss(enum.IntEnum):

@@ -1,6 +1,5 @@
 """The scopes that determine what a name in a query refers to."""
 
-from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -13,6 +12,7 @@ from peerdisco.dataset.query.names import Names
 from peerdisco.dataset.query.parsing import Name
 from peerdisco.dataset.query.relations import Relation, Scan
 from peerdisco.dataset.sql.expressions import Sql, Tree
+from peerdisco_common.grouping import group_pairs
 
 
 class Field(NamedTuple):
@@ -68,12 +68,9 @@ class Scope:
 
     @cached_property
     def _index(self) -> dict[tuple[str | None, str], list[Field]]:
-        index: dict[tuple[str | None, str], list[Field]] = defaultdict(list)
-        for member in self.visible:
-            index[None, member.name.lower()].append(member)
-        for member in self.qualified:
-            index[member.table, member.name.lower()].append(member)
-        return index
+        by_name = (((None, member.name.lower()), member) for member in self.visible)
+        by_table = (((member.table, member.name.lower()), member) for member in self.qualified)
+        return group_pairs([*by_name, *by_table])
 
     def find(
         self, name: str, table: str | None = None, schemas: Sequence[str] = ()

@@ -1,13 +1,14 @@
 """Planning of one join: equalities become its keys, and other conditions become its `where`."""
 
 from collections.abc import Sequence
+from functools import partial
 from typing import NamedTuple
 
 from pyarrow import types
 
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, has_unsampled_column
-from peerdisco.dataset.query.conditions import AND, NOT_DISTINCT, combine, equated_sides
+from peerdisco.dataset.query.conditions import AND, NOT_DISTINCT, combine, equated_sides, partition
 from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.guards import is_fragile
 from peerdisco.dataset.query.planning.nodes import add_step, arrow_type, columns_of, may_widen
@@ -105,21 +106,14 @@ def prepare_keys(
     steps: StepBuilder, left: Node, right: Node, conditions: Sequence[Tree]
 ) -> tuple[Side, Side, list[Tree]]:
     """Compute the key columns of both sides, and return them with the remaining conditions."""
-    pairs = []
-    operators = []
-    others = []
-    for condition in conditions:
-        pair = equated_sides(condition, columns_of(left), columns_of(right))
-        if pair:
-            pairs.append(pair)
-            operators.append(condition["type"])
-        else:
-            others.append(condition)
+    find_pair = partial(equated_sides, left=columns_of(left), right=columns_of(right))
+    equalities, others = partition(conditions, find_pair)
+    pairs = list(filter(None, map(find_pair, equalities)))
     ours, theirs = _add_keys(steps, left, right, pairs)
     converted = []
-    for our_key, their_key, operator in zip(ours.keys, theirs.keys, operators, strict=True):
+    for our_key, their_key, equality in zip(ours.keys, theirs.keys, equalities, strict=True):
         keys = _convert_keys(steps, Operand(ours.node, our_key), Operand(theirs.node, their_key))
-        if operator == NOT_DISTINCT:  # A null matches nothing, but a list with a null does.
+        if equality["type"] == NOT_DISTINCT:  # A null matches nothing, but a list with a null does.
             keys = [call("list_value", [key]) for key in keys]
         converted.append(keys)
     return *_add_keys(steps, ours.node, theirs.node, converted), others

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 
 from peerdisco.dataset.plan.nodes import Node
-from peerdisco.dataset.plan.order import ROWS_MAX, break_ties, plan_limit
+from peerdisco.dataset.plan.order import ROWS_MAX, break_ties, find_order_origin, plan_limit
 from peerdisco.dataset.plan.sql_steps import Distinct, Sort
 from peerdisco.dataset.query.aggregates import takes_input_order
 from peerdisco.dataset.query.conditions import can_move_to, partition
@@ -287,8 +287,7 @@ def _check_order_is_not_lost(node: Node, calls: Iterable[Tree]) -> None:
 
     The shuffle before the aggregation would lose the order.
     """
-    while len(node.inputs) == 1 and node.step.shuffle_keys(0) is None:
-        (node,) = node.inputs
-    for call in filter(takes_input_order, calls if isinstance(node.step, Sort) else ()):
+    is_sorted = isinstance(find_order_origin(node).step, Sort)
+    for call in filter(takes_input_order, calls if is_sorted else ()):
         function = function_of(call)
         refuse(f"{function} in the order of a sorted table", f"write {function}(x ORDER BY y)")

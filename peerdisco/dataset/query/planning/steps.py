@@ -18,12 +18,11 @@ from peerdisco.dataflow.columns.nesting import types_within
 from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.plan.sql_steps import (
     EVERY,
-    FIRST,
     Aggregate,
     Distinct,
     Filter,
     Project,
-    output_columns,
+    find_types,
 )
 from peerdisco.dataset.plan.windows import add_window_steps
 from peerdisco.dataset.query.conditions import AND, combine
@@ -275,7 +274,5 @@ def _bind_types(schema: pa.Schema, expressions: Sequence[Expression]) -> list[st
         return []
     uses = [use for expression in expressions for use in expression.uses]
     used = narrow_schema(schema, lowercase_names(use.column for use in uses))
-    terms = ", ".join(expression.text for expression in expressions)
-    statement = f"SELECT {terms} FROM {FIRST}"  # noqa: S608
-    columns = output_columns(planning_engine(), statement, with_sql_durations(used))
-    return [str(sql_type) for _, sql_type in columns]
+    terms = [expression.text for expression in expressions]
+    return find_types(planning_engine(), with_sql_durations(used), terms)
