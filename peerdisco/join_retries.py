@@ -14,7 +14,7 @@ from contextlib import closing, suppress
 
 from peerdisco.errors import JoinFailed
 from peerdisco_common.addresses import Address, format_address
-from peerdisco_common.background import background
+from peerdisco_common.background import background, set_within
 
 SLOW_SEED_TIMEOUT_S = 120.0
 """How long to keep retrying a slow seed after the first failure."""
@@ -91,8 +91,7 @@ async def _takes_datagrams(seed: Address) -> bool:
 
     loop = asyncio.get_running_loop()
     transport, _ = await loop.create_datagram_endpoint(Probe, remote_addr=seed)
-    with closing(transport), suppress(TimeoutError):
+    with closing(transport):
         transport.sendto(b"\0")
-        async with asyncio.timeout(PROMPT_S):
-            await refused.wait()
+        await set_within(refused, PROMPT_S)
     return not refused.is_set()

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from typing import cast
 
 AT_ONCE_MAX = 16
@@ -133,11 +133,14 @@ def try_set_exception[A](future: asyncio.Future[A], error: BaseException) -> Non
         future.set_exception(error)
 
 
-async def set_within(event: asyncio.Event, timeout_s: float) -> None:
-    """Return when the event is set or the timeout expires."""
-    with suppress(TimeoutError):
+async def set_within(event: asyncio.Event, timeout_s: float | None) -> bool:
+    """Wait until the event is set. Return False if the timeout expires first."""
+    try:
         async with asyncio.timeout(timeout_s):
             await event.wait()
+    except TimeoutError:
+        return False
+    return True
 
 
 class Bell:
@@ -152,10 +155,4 @@ class Bell:
 
     async def wait(self, timeout: float) -> bool:
         """Wait for the next `ring`. Return False if `timeout` seconds pass first."""
-        event = self._event
-        try:
-            async with asyncio.timeout(timeout):
-                await event.wait()
-        except TimeoutError:
-            return False
-        return True
+        return await set_within(self._event, timeout)

@@ -273,7 +273,7 @@ class Core:
             buckets = find_differing_buckets(self.members.checksums(), request.checksums)
             return MemberList(sender=my_id, rows=(), buckets=buckets), self._collect_effects()
         # Select before merging, or the peer's own suspicions would return to it as confirmations.
-        response = self._select_members(request.buckets, now)
+        response = self.merger.member_list(now, request.buckets)
         return response, self.merge(request, now)
 
     def continue_push_pull(
@@ -297,12 +297,7 @@ class Core:
             self.merger.announce_self()
         if not request.checksums or response.buckets == "":
             return None, effects
-        return self._select_members(response.buckets, now), effects
-
-    def _select_members(self, buckets: str | None, now: float) -> MemberList:
-        if buckets is None:
-            return self.merger.member_list(now)
-        return self.merger.member_list_for(buckets, now)
+        return self.merger.member_list(now, response.buckets), effects
 
     # Duplicate node IDs. `duplicates.py` explains the rule.
 

@@ -464,18 +464,15 @@ class ClaimMerger:
 
     # Member lists, for push-pull.
 
-    def member_list(self, now: float) -> MemberList:
-        """Return a list of all known members, including dead ones, to send to a peer."""
-        return MemberList(self.me.id, self._to_rows(self.members.all(), now))
+    def member_list(self, now: float, buckets: str | None = None) -> MemberList:
+        """Return a list of all known members, including dead ones, to send to a peer.
 
-    def member_list_for(self, buckets: str, now: float) -> MemberList:
-        """Return a list of the members whose IDs start with one of the characters in `buckets`."""
-        records = [record for record in self.members.all() if record.id[0] in buckets]
-        return MemberList(self.me.id, self._to_rows(records, now), buckets=buckets)
-
-    @staticmethod
-    def _to_rows(records: list[Record], now: float) -> tuple[Row, ...]:
-        return tuple(record.row(now) for record in records)
+        With `buckets`, list only the members whose IDs start with one of those characters.
+        """
+        records = self.members.all()
+        if buckets is not None:
+            records = [record for record in records if record.id[0] in buckets]
+        return MemberList(self.me.id, tuple(record.row(now) for record in records), buckets=buckets)
 
     def merge(self, member_list: MemberList, now: float) -> None:
         """Merge a peer's member list into ours, keeping the newer state of each member."""

@@ -32,7 +32,7 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from peerdisco_common.background import try_set_result
+from peerdisco_common.background import set_within, try_set_result
 from peerdisco_gossip.limits import PACKET_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -94,7 +94,7 @@ async def open_asyncio_port(host: str, port: int, on_datagram: OnDatagram) -> Po
     transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(
         lambda: opened, local_addr=(_ANY_HOSTS.get(host, host), port)
     )
-    opened.socket.attach(transport)
+    opened.attach(transport)
     return opened
 
 
@@ -118,9 +118,10 @@ async def open_aioudp_port(host: str, port: int, on_datagram: OnDatagram) -> Por
 
 
 class _Socket:
-    """The code that both `Port` implementations share for sending and delivering datagrams."""
+    """The base of both `Port` implementations, which sends and delivers datagrams."""
 
-    def __init__(self) -> None:
+    def __init__(self, on_datagram: OnDatagram) -> None:
+        self._on_datagram = on_datagram
         self.transport: asyncio.DatagramTransport | None = None
         self.stats = {"sent": 0, "received": 0, "refused": 0, "send_drops": 0, "socket_errors": 0}
         self._is_ipv6 = False
@@ -166,7 +167,7 @@ class _Socket:
         self.stats["sent"] += 1
         return True
 
-    def deliver(self, on_datagram: OnDatagram, address: Address, data: bytes) -> bool:
+    def _deliver(self, address: Address, data: bytes) -> bool:
         """Pass a datagram to `on_datagram`, and return True if the callback found it authentic.
 
         An exception from the callback is passed to the event loop's exception handler, because
@@ -174,7 +175,7 @@ class _Socket:
         """
         self.stats["received"] += 1
         try:
-            is_authentic = on_datagram(address, data)
+            is_authentic = self._on_datagram(address, data)
         except Exception as error:  # the next datagram must be received in any case
             self.stats["handler_errors"] = self.stats.get("handler_errors", 0) + 1
             asyncio.get_running_loop().call_exception_handler(
@@ -186,32 +187,20 @@ class _Socket:
         return is_authentic
 
 
-class _AsyncioPort(asyncio.DatagramProtocol):
+class _AsyncioPort(_Socket, asyncio.DatagramProtocol):
     """A UDP socket that implements `Port` with asyncio's own datagram transport."""
 
     def __init__(self, on_datagram: OnDatagram) -> None:
-        self.socket = _Socket()
-        self._on_datagram = on_datagram
+        super().__init__(on_datagram)
         self._lost = asyncio.get_running_loop().create_future()
 
-    @property
-    def local_address(self) -> Address:
-        return self.socket.local_address
-
-    @property
-    def stats(self) -> dict[str, int]:
-        return self.socket.stats
-
-    def send(self, address: Address, data: bytes) -> bool:
-        return self.socket.send(address, data)
-
     async def aclose(self) -> None:
-        if self.socket.transport is not None:
-            self.socket.transport.close()
+        if self.transport is not None:
+            self.transport.close()
             await asyncio.shield(self._lost)
 
     def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
-        self.socket.deliver(self._on_datagram, _normalize_address(addr), data)
+        self._deliver(_normalize_address(addr), data)
 
     def error_received(self, _exc: Exception) -> None:
         self.stats["socket_errors"] += 1
@@ -220,15 +209,14 @@ class _AsyncioPort(asyncio.DatagramProtocol):
         try_set_result(self._lost, None)
 
 
-class _AioudpPort:
+class _AioudpPort(_Socket):
     """A UDP socket that implements `Port` with the aioudp library.
 
     It runs one asyncio task for each remote address that has sent an authentic datagram.
     """
 
     def __init__(self, on_datagram: OnDatagram) -> None:
-        self._socket = _Socket()
-        self._on_datagram = on_datagram
+        super().__init__(on_datagram)
         self._exit_stack = AsyncExitStack()
         self._greeted = asyncio.Event()
         self._error_catcher: _ErrorCatcher | None = None
@@ -240,17 +228,6 @@ class _AioudpPort:
             OrderedDict()
         )
         self.stats.update(sessions_evicted=0, sessions_reaped=0, queue_drops=0)
-
-    @property
-    def local_address(self) -> Address:
-        return self._socket.local_address
-
-    @property
-    def stats(self) -> dict[str, int]:
-        return self._socket.stats
-
-    def send(self, address: Address, data: bytes) -> bool:
-        return self._socket.send(address, data)
 
     async def open(self, host: str, port: int) -> None:
         """Bind the socket, and send it a datagram in order to obtain its asyncio transport.
@@ -264,12 +241,8 @@ class _AioudpPort:
         async with aioudp.connect(_LOOPBACK_OF.get(host, host), port) as greeter:
             for _ in range(GREETING_TRIES):
                 await greeter.send(_GREETING)
-                try:
-                    async with asyncio.timeout(GREETING_INTERVAL_S):
-                        await self._greeted.wait()
-                except TimeoutError:
-                    continue
-                return
+                if await set_within(self._greeted, GREETING_INTERVAL_S):
+                    return
         raise OSError(
             f"the UDP port {host}:{port} does not receive packets that it sends to itself"
         )
@@ -289,7 +262,7 @@ class _AioudpPort:
         receive: Any = connection.recv_func
         queue: asyncio.Queue[bytes | None] = receive.__self__
         address = _normalize_address(send.keywords["addr"])
-        if self._socket.transport is None:
+        if self.transport is None:
             self._attach_transport(send.func.__self__)
         self._handlers += 1
         self._no_handlers.clear()
@@ -311,7 +284,7 @@ class _AioudpPort:
             while (data := await queue.get()) is not None:
                 self._sessions[address] = (queue, asyncio.get_running_loop().time())
                 self._sessions.move_to_end(address)
-                self._socket.deliver(self._on_datagram, address, data)
+                self._deliver(address, data)
                 self._trim(queue)
         finally:
             if self._sessions.get(address, session)[0] is queue:
@@ -331,7 +304,7 @@ class _AioudpPort:
                 return False
             if data == _GREETING:
                 self._greeted.set()
-            elif self._socket.deliver(self._on_datagram, address, data):
+            elif self._deliver(address, data):
                 return True
         return False
 
@@ -370,7 +343,7 @@ class _AioudpPort:
             self.stats["queue_drops"] += 1
 
     def _attach_transport(self, transport: asyncio.DatagramTransport) -> None:
-        self._socket.attach(transport)
+        self.attach(transport)
         # aioudp limit 6.
         self._error_catcher = _ErrorCatcher(transport.get_protocol(), self.stats)
         try:

@@ -86,7 +86,7 @@ def plain_socket():
 
 def inner(port):
     """What asyncio hands datagrams to, below an aioudp port."""
-    protocol = port._socket.transport.get_protocol()
+    protocol = port.transport.get_protocol()
     assert isinstance(protocol, asyncio.DatagramProtocol)
     return protocol
 
@@ -241,7 +241,7 @@ async def test_trap_8_the_socket_is_found_and_its_buffer_enlarged():
     port: Any = await open_aioudp_port(HOST, 0, Ear())
     with plain_socket() as ordinary:
         usual = ordinary.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF)
-    bound = port._socket.transport.get_extra_info("socket")
+    bound = port.transport.get_extra_info("socket")
     assert bound.getsockname() == port.local_address
     assert bound.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) >= usual
     await port.aclose()
