@@ -70,7 +70,7 @@ class Health:
             disk_space,
             blob_store,
             repair.missing.replicated_elsewhere,
-            self._is_storage_node,
+            lambda: context.layouts.layout.is_storage_node(context.me),
             context.wall_time,
             context.config.lease_s,
         )
@@ -79,10 +79,6 @@ class Health:
         context.serve(CONDITION, self._serve)
         context.serve(SCRUB, self._begin_scrub)
         context.serve(SCAN, self._begin_repair)
-
-    def _is_storage_node(self) -> bool:
-        candidates = self._context.layouts.layout.placement.candidates()
-        return any(node.id == self._context.me for node in candidates)
 
     async def run(self) -> None:
         """Verify stored blobs, and evict cached copies when space is low, until cancelled."""

@@ -9,7 +9,7 @@ Nothing here contacts other nodes. For that, see `service.py`, `putting.py` and 
 """
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 import msgspec
 
@@ -184,6 +184,13 @@ class BlobStore:
         named = [(_parse_id(key), data) for key, data in rows]
         return [(blob, self._decode_row(blob, data)) for blob, data in named if is_id(blob)]
 
+    def pages(self, limit: int) -> Iterator[list[tuple[str, BlobRow]]]:
+        """Yield all rows in the order of their IDs. Each page is read only when it is needed."""
+        after = ""
+        while rows := self.scan(after, limit):
+            after = rows[-1][0]
+            yield rows
+
     def owned_by(self, owner: str, after: str, limit: int) -> list[str]:
         """List the IDs of the local blobs that `owner` has pinned (protected from deletion).
 
@@ -201,7 +208,7 @@ class BlobStore:
 
     async def discard(self, spool: Spool) -> None:
         """Close and delete the temporary file of a blob that was not completed."""
-        await spool.close()
+        await spool.writer.close()
         await self._delete(spool.path)
 
     async def keep_file(

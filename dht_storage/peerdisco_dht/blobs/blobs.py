@@ -17,8 +17,9 @@ from collections.abc import (
     Iterator,
     Sequence,
 )
-from contextlib import aclosing, asynccontextmanager, contextmanager
+from contextlib import aclosing, asynccontextmanager, closing, contextmanager
 
+from peerdisco_common.background import yield_once
 from peerdisco_dht.blobs.acknowledgement import Durability
 from peerdisco_dht.blobs.blob_store import BlobStore, CorruptCopy
 from peerdisco_dht.blobs.identity import (
@@ -175,12 +176,8 @@ class Blobs:
         vital: bool = False,
     ) -> BlobInfo:
         """Store bytes from memory, with the guarantees and errors of `put`."""
-
-        async def whole() -> AsyncIterator[bytes]:
-            yield data
-
         return await self.put(
-            whole(), replicas=replicas, durability=durability, owner=owner, vital=vital
+            yield_once(data), replicas=replicas, durability=durability, owner=owner, vital=vital
         )
 
     @asynccontextmanager
@@ -196,14 +193,11 @@ class Blobs:
         check_id(blob)
         if offset < 0 or (size is not None and size < 0):
             raise Limit("invalid range: offset and size must not be negative")
-        reader = self._make_reader(blob)
-        try:
+        with closing(self._make_reader(blob)) as reader:
             with self._traffic.foreground():
                 await reader.open(offset, size)
             async with aclosing(self._in_foreground(reader.pieces(offset, size))) as pieces:
                 yield pieces
-        finally:
-            reader.close()
 
     @asynccontextmanager
     async def open(self, blob: str) -> AsyncIterator[BlobReader]:
@@ -212,13 +206,9 @@ class Blobs:
         The reader's `move` method copies a large blob to a file or socket in a helper process. Call
         it first, and then read any remaining bytes with the reader's `pieces` method.
         """
-        reader = self._make_reader(check_id(blob))
-        try:
-            with self._traffic.foreground():
-                await reader.open(0, None, moves=True)
-                yield reader
-        finally:
-            reader.close()
+        with closing(self._make_reader(check_id(blob))) as reader, self._traffic.foreground():
+            await reader.open(0, None, moves=True)
+            yield reader
 
     async def _in_foreground(self, pieces: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
         """Yield the pieces of a download, and slow down repair traffic while it is in progress."""
@@ -235,11 +225,8 @@ class Blobs:
         row = self._blob_store.row(check_id(blob)) if self._blob_store.holds(blob) else None
         if row is not None:
             return row.size
-        reader = self._make_reader(blob)
-        try:
+        with closing(self._make_reader(blob)) as reader:
             return await reader.open(0, 0)
-        finally:
-            reader.close()
 
     async def read(self, blob: str, *, limit_bytes: int) -> bytes:
         """Return the whole contents of a blob.

@@ -1,8 +1,9 @@
-"""Locks that serialize the operations on one blob, while other blobs proceed in parallel."""
+"""Serializes or counts the operations on one blob, while other blobs proceed in parallel."""
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections import Counter
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
 
 
 class KeyedLocks:
@@ -33,3 +34,15 @@ class KeyedLocks:
                 del self._locks[key]
             else:
                 self._locks[key] = (lock, users - 1)
+
+
+@contextmanager
+def counted(running: Counter[str], key: str) -> Iterator[None]:
+    """Count a `with` block in `running`, which contains a key only while one of its blocks runs."""
+    running[key] += 1
+    try:
+        yield
+    finally:
+        running[key] -= 1
+        if not running[key]:
+            del running[key]

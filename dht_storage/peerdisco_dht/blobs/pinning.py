@@ -23,6 +23,7 @@ import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
+from itertools import batched
 
 from peerdisco_common.background import loop_time
 from peerdisco_common.bounded import BoundedDict
@@ -96,8 +97,7 @@ class Pinner:
         context.epochs.serve(PIN, self._serve)
 
     def _on_layout(self, layout: Layout) -> None:
-        nodes = layout.placement.candidates()
-        self._is_storage_node = any(node.id == self._context.me for node in nodes)
+        self._is_storage_node = layout.is_storage_node(self._context.me)
         if layout.since != self._since:  # This node may have been absent from a collection.
             self._since = layout.since
             self._recent.clear()
@@ -312,9 +312,8 @@ class Pinner:
         Returns a pair (ID, requested number of copies) for each blob that the node has.
         """
         held = []
-        for start in range(0, len(blobs), BATCH_MAX):
-            batch = blobs[start : start + BATCH_MAX]
-            request = PinRequest(tuple(batch), name, read)
+        for batch in batched(blobs, BATCH_MAX, strict=False):
+            request = PinRequest(batch, name, read)
             timeout_s = self._context.config.call_timeout_s
             stored = await self._context.epochs.call(node, PIN, request, timeout_s=timeout_s)
             responses = zip(batch, complete(node, stored.items, batch), strict=True)

@@ -165,7 +165,6 @@ class Putter:
         self, pieces: list[Piece], source: AsyncIterator[Piece], options: PutOptions
     ) -> BlobInfo:
         spool = await self._blob_store.spool()
-        is_kept = False
         try:
             chunker = Chunker()
             for piece in pieces:
@@ -180,10 +179,9 @@ class Putter:
                 await spool.finish()
                 chunks = chunker.chunk_list()
                 kept = await self._keep_file(spool.path, chunks, options)
-            is_kept = True
-        finally:
-            if not is_kept:
-                await self._blob_store.discard(spool)
+        except BaseException:
+            await self._blob_store.discard(spool)
+            raise
         return await self._spread(chunks.id, chunks.size, *kept)
 
     async def _keep_file(

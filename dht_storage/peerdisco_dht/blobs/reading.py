@@ -235,8 +235,9 @@ class BlobReader:
         return download
 
     async def _run_download(self, download: _Download, ready: asyncio.Queue[_Download]) -> None:
+        read = self._read_local if download.node == self._context.me else self._read_remote
         try:
-            async with aclosing(self._read(download)) as chunks:
+            async with aclosing(read(download)) as chunks:
                 async for chunk in chunks:
                     await download.queue.put(chunk)
                     if not download.announced:
@@ -246,20 +247,8 @@ class BlobReader:
             download.error = error
         if not download.announced:
             ready.put_nowait(download)
-        elif download.error is not None:
-            await download.queue.put(download.error)
         else:
-            await download.queue.put(None)
-
-    async def _read(self, download: _Download) -> AsyncGenerator[bytes]:
-        reading = (
-            self._read_local(download)
-            if download.node == self._context.me
-            else self._read_remote(download)
-        )
-        async with aclosing(reading) as chunks:
-            async for chunk in chunks:
-                yield chunk
+            await download.queue.put(download.error)  # None marks the end of a complete download.
 
     async def _read_local(self, download: _Download) -> AsyncGenerator[bytes]:
         chunks = self._blob_store.chunk_list(self._blob)

@@ -8,8 +8,8 @@ directory and its index row are synced.
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import aclosing, asynccontextmanager, contextmanager, nullcontext
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from contextlib import aclosing, asynccontextmanager, nullcontext
 from functools import partial
 
 from peerdisco_common.codec import BadMessage, decode, encode, encode_frame
@@ -21,6 +21,7 @@ from peerdisco_dht.blobs.identity import (
     ChunkList,
     chunk_list_of,
 )
+from peerdisco_dht.blobs.keyed_locks import counted
 from peerdisco_dht.blobs.messages import (
     BATCH_MAX,
     BlobRow,
@@ -159,17 +160,6 @@ class BlobService:
     def _report_missing(self, blob: str) -> Stored:
         return Stored(Copy.MISSING, arriving=blob in self._arriving)
 
-    @contextmanager
-    def _mark_arriving(self, blob: str) -> Iterator[None]:
-        """Mark a blob as being received by this node, for the duration of a `with` block."""
-        self._arriving[blob] += 1
-        try:
-            yield
-        finally:
-            self._arriving[blob] -= 1
-            if not self._arriving[blob]:
-                del self._arriving[blob]
-
     async def _keep(self, peer: NodeId, request: Keep) -> Stored:
         try:
             _check(len(request.data) <= INLINE_BYTES_MAX, "blob too large for this call")
@@ -241,7 +231,7 @@ class BlobService:
     async def _spooling(self, offer: Offer) -> AsyncIterator[Spool]:
         """Wait for a transfer slot, and provide a temporary file that is deleted on failure."""
         traffic = nullcontext() if offer.background else self._traffic.foreground()
-        with self._mark_arriving(offer.id), traffic:
+        with counted(self._arriving, offer.id), traffic:
             async with self._rebuilding if offer.background else self._receiving:
                 # The sender already has the blob in its page cache, so this node need not.
                 spool = await self._blob_store.spool(cached=False)

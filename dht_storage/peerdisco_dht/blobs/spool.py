@@ -30,9 +30,6 @@ class Spool:
         await self.writer.sync()
         await self.writer.close()
 
-    async def close(self) -> None:
-        await self.writer.close()
-
     async def flush(self) -> None:
         batch = self._waiting
         self._waiting = []

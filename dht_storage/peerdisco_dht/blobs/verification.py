@@ -14,7 +14,7 @@ from collections import Counter
 
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_dht.blobs.blob_store import BlobStore, CorruptCopy
-from peerdisco_dht.blobs.keyed_locks import KeyedLocks
+from peerdisco_dht.blobs.keyed_locks import KeyedLocks, counted
 from peerdisco_dht.blobs.messages import Role
 from peerdisco_dht.blobs.moving import UNPACED, Steps
 from peerdisco_dht.pacing import Throttle
@@ -60,13 +60,8 @@ class Verifier:
         Concurrent callers share one read.
         """
         since = asyncio.get_running_loop().time() - within_s
-        self._hurried[blob] += 1
-        try:
+        with counted(self._hurried, blob):
             return await self._is_good_since(blob, since, throttle=None)
-        finally:
-            self._hurried[blob] -= 1
-            if not self._hurried[blob]:
-                del self._hurried[blob]
 
     async def _is_good_since(self, blob: str, since: float, *, throttle: Throttle | None) -> bool:
         async with self._locks.hold(blob):

@@ -125,10 +125,8 @@ class InventoryCounter:
 
     async def count(self) -> NodeInventory:
         tally = _Tally()
-        after = ""
         since = self._context.layouts.layout.since
-        while rows := self._blob_store.scan(after, PAGE_ROWS):
-            after = rows[-1][0]
+        for rows in self._blob_store.pages(PAGE_ROWS):
             for blob, row in rows:
                 partition = partition_of_blob(blob)
                 nodes = self._replica_sets.nodes(blob, row.replicas)
@@ -141,9 +139,7 @@ class InventoryCounter:
 
         Cached copies and copies in the trash do not count.
         """
-        after = ""
-        while rows := self._blob_store.scan(after, PAGE_ROWS):
-            after = rows[-1][0]
+        for rows in self._blob_store.pages(PAGE_ROWS):
             here = (row for _, row in rows if row.where is not Where.NOWHERE)
             if any(row.role is not Role.CACHE and row.trashed is None for row in here):
                 return True

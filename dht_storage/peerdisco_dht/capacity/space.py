@@ -12,6 +12,7 @@ import asyncio
 import enum
 import logging
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from itertools import batched
 
 from peerdisco_common.background import loop_time
 from peerdisco_common.codec import Message
@@ -145,22 +146,15 @@ class DiskSpace:
         return f"low disk space: {space.free} of {space.total} bytes free"
 
 
-class WritableMembers:
-    """Lists the live nodes that may receive new blobs.
+def list_writable(me: NodeId, members: Members, disk_space: DiskSpace) -> list[NodeId]:
+    """List the live nodes that may receive new blobs.
 
     This node is left out while its disk is too full. Other nodes are not checked.
     """
-
-    def __init__(self, me: NodeId, members: Members, disk_space: DiskSpace) -> None:
-        self._me = me
-        self._members = members
-        self._disk_space = disk_space
-
-    def alive(self) -> list[NodeId]:
-        alive = self._members.alive()
-        if self._disk_space.space.state is SpaceState.OK:
-            return alive
-        return [node for node in alive if node != self._me]
+    alive = members.alive()
+    if disk_space.space.state is SpaceState.OK:
+        return alive
+    return [node for node in alive if node != me]
 
 
 class Evictor:
@@ -212,9 +206,7 @@ class Evictor:
         These are the blobs whose leases expire no later than the wall time `newest`.
         """
         caches: list[tuple[float, str]] = []
-        after = ""
-        while rows := self._blob_store.scan(after, PAGE_ROWS):
-            after = rows[-1][0]
+        for rows in self._blob_store.pages(PAGE_ROWS):
             caches += [
                 (row.lease, blob)
                 for blob, row in rows
@@ -230,8 +222,7 @@ class Evictor:
 
         With `until_ok`, stop as soon as this node has enough free space.
         """
-        for start in range(0, len(caches), BATCH_MAX):
-            batch = caches[start : start + BATCH_MAX]
+        for batch in batched(caches, BATCH_MAX, strict=False):
             held = await self._replicated_elsewhere(batch)
             for blob in (blob for blob in batch if blob in held):
                 if until_ok and (await self._disk_space.measure()).state is SpaceState.OK:

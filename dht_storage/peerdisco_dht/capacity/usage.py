@@ -9,6 +9,7 @@ segments of long tags count too. References from one tag to another are not foll
 import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import batched
 
 import msgspec
 
@@ -132,8 +133,7 @@ class Usage:
         tags: dict[str, tuple[str, Sequence[str]]] = {}
         unconfirmed = await self._tags.read_unconfirmed(page.names) if is_for_display else {}
         named = 0
-        for start in range(0, len(page.names), TAGS_AT_A_TIME):
-            batch = page.names[start : start + TAGS_AT_A_TIME]
+        for batch in batched(page.names, TAGS_AT_A_TIME, strict=False):
             others = await ask_all([name for name in batch if name not in unconfirmed], read)
             for name in batch:
                 contents = unconfirmed.get(name) or others[name]
@@ -172,9 +172,8 @@ class Usage:
 
     async def _fetch_sizes(self, node: NodeId, blobs: Sequence[str]) -> dict[str, int]:
         sizes: dict[str, int] = {}
-        for start in range(0, len(blobs), BATCH_MAX):
-            batch = blobs[start : start + BATCH_MAX]
-            response = await self._context.call(node, SIZES, Ids(tuple(batch)))
+        for batch in batched(blobs, BATCH_MAX, strict=False):
+            response = await self._context.call(node, SIZES, Ids(batch))
             found = zip(batch, complete(node, response.sizes, batch), strict=True)
             sizes |= {blob: size for blob, size in found if size >= 0}
         return sizes

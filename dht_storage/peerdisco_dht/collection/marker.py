@@ -18,7 +18,7 @@ from peerdisco_common.codec import BadMessage, decode
 from peerdisco_common.grouping import group_pairs
 from peerdisco_dht.blobs.identity import digest_of
 from peerdisco_dht.blobs.replica_sets import USUAL
-from peerdisco_dht.calls import Method, complete
+from peerdisco_dht.calls import Method
 from peerdisco_dht.collection.kept import select_largest
 from peerdisco_dht.collection.messages import IDS_MAX, Marked, MarkPartitions, Marks, Restorable
 from peerdisco_dht.collection.participant import MARKS
@@ -31,9 +31,9 @@ from peerdisco_dht.layout.epochs import StaleEpoch
 from peerdisco_dht.pacing import in_steps
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.registers import quorum
-from peerdisco_dht.registers.acceptors import ACCEPT
+from peerdisco_dht.registers.acceptors import fetch_rows
 from peerdisco_dht.registers.handover import fetch_register_names
-from peerdisco_dht.registers.messages import AcceptorRequests, AcceptorResponse, Peek, RegisterValue
+from peerdisco_dht.registers.messages import RegisterValue
 from peerdisco_dht.registers.router import Router
 from peerdisco_dht.tags.tags import PREFIX, ids_in
 
@@ -196,15 +196,11 @@ class Marker:
             for name, sets in quorum_sets.items()
             for node in quorum.list_acceptors(sets)
         )
-
-        async def peek(node: NodeId) -> dict[str, AcceptorResponse]:
-            names = names_by_node[node]
-            peeks = AcceptorRequests(tuple(Peek(name) for name in names))
-            timeout_s = self._context.config.call_timeout_s
-            reply = await self._context.epochs.call(node, ACCEPT, peeks, timeout_s=timeout_s)
-            return dict(zip(names, complete(node, reply.items, names), strict=True))
-
-        responses = await ask_all(list(names_by_node), peek)
+        timeout_s = self._context.config.call_timeout_s
+        responses = await ask_all(
+            list(names_by_node),
+            lambda node: fetch_rows(self._context.epochs, node, names_by_node[node], timeout_s),
+        )
         _check_responses(responses, needs_all=report.now)
         succeeded = {node: items for node, items in responses.items() if isinstance(items, dict)}
         for name, sets in quorum_sets.items():

@@ -88,9 +88,7 @@ class Waivers:
 
     async def _scan(self) -> AsyncIterator[dict[str, float | None]]:
         """Yield the leases of this node's waived copies, one page at a time."""
-        after = ""
-        while rows := self._blob_store.scan(after, BATCH_MAX):
-            after = rows[-1][0]
+        for rows in self._blob_store.pages(BATCH_MAX):
             if any(row.is_waived for _, row in rows):
                 yield {blob: row.lease for blob, row in rows if row.is_waived}
             await asyncio.sleep(0)

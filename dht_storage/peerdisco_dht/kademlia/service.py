@@ -12,7 +12,9 @@ This module does the I/O for `table.py` and `crawl.py`.
 import asyncio
 import logging
 import random
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from itertools import batched
 
 import msgspec
 
@@ -130,8 +132,7 @@ class Kademlia:
                 for key in assigned:
                     self._locations.add(key, me)
             elif address is not None:
-                for start in range(0, len(assigned), STORE_KEYS_MAX):
-                    batch = tuple(assigned[start : start + STORE_KEYS_MAX])
+                for batch in batched(assigned, STORE_KEYS_MAX, strict=False):
                     self._send(address, encode(Store(batch)))
 
     async def find_holders(self, key: bytes) -> tuple[NodeId, ...]:
@@ -157,19 +158,28 @@ class Kademlia:
                 return LookupResult(replicas.epoch, replicas.nodes, node_of_key(contact.key), names)
         raise Unavailable("no reachable node has a storage layout")
 
-    async def _run(self, crawl: Crawl, question: type[FindNode | FindValue]) -> tuple[NodeId, ...]:
-        """Run a lookup to its end, and return the holders that it has found, if any."""
+    @contextmanager
+    def _new_request(self) -> Iterator[tuple[int, asyncio.Queue[_Response]]]:
+        """Yield a new request ID, and a queue that receives its responses until the block ends."""
         responses: asyncio.Queue[_Response] = asyncio.Queue()
         request = self._make_request_id()
         self._waiting[request] = responses
         try:
-            async with asyncio.timeout(LOOKUP_S_MAX):
-                return await self._drive(crawl, encode(question(request, crawl.target)), responses)
-        except TimeoutError:
-            logger.debug("event=lookup_aborted reason=too_long")
-            return ()
+            yield request, responses
         finally:
             self._waiting.pop(request, None)
+
+    async def _run(self, crawl: Crawl, question: type[FindNode | FindValue]) -> tuple[NodeId, ...]:
+        """Run a lookup to its end, and return the holders that it has found, if any."""
+        with self._new_request() as (request, responses):
+            try:
+                async with asyncio.timeout(LOOKUP_S_MAX):
+                    return await self._drive(
+                        crawl, encode(question(request, crawl.target)), responses
+                    )
+            except TimeoutError:
+                logger.debug("event=lookup_aborted reason=too_long")
+                return ()
 
     async def _drive(
         self, crawl: Crawl, question: bytes, responses: asyncio.Queue[_Response]
@@ -197,10 +207,7 @@ class Kademlia:
                 queries = crawl.on_response(key, response.contacts, loop_time())
 
     async def _ask_replicas(self, contact: Contact, key: bytes) -> Replicas | None:
-        responses: asyncio.Queue[_Response] = asyncio.Queue()
-        request = self._make_request_id()
-        self._waiting[request] = responses
-        try:
+        with self._new_request() as (request, responses):
             for _ in range(2):
                 self._send((contact.host, contact.port), encode(FindReplicas(request, key)))
                 try:
@@ -210,8 +217,6 @@ class Kademlia:
                     continue
                 return response if isinstance(response, Replicas) else None
             return None
-        finally:
-            self._waiting.pop(request, None)
 
     def _choose_seeds(self, key: bytes) -> list[Contact]:
         """Return the known contacts nearest to `key`, or random members if there are none."""
@@ -281,17 +286,13 @@ class Kademlia:
         """
         while True:
             contact = await self._pings.get()
-            responses: asyncio.Queue[_Response] = asyncio.Queue()
-            request = self._make_request_id()
-            self._waiting[request] = responses
-            self._send((contact.host, contact.port), encode(Ping(request)))
-            try:
-                async with asyncio.timeout(PING_TIMEOUT_S):
-                    await responses.get()
-            except TimeoutError:
-                self._table.remove_contact(contact.key)
-            finally:
-                self._waiting.pop(request, None)
+            with self._new_request() as (request, responses):
+                self._send((contact.host, contact.port), encode(Ping(request)))
+                try:
+                    async with asyncio.timeout(PING_TIMEOUT_S):
+                        await responses.get()
+                except TimeoutError:
+                    self._table.remove_contact(contact.key)
 
     async def _keep_fresh(self) -> None:
         """Refresh the routing table periodically, and add missing cluster members to it.

@@ -6,7 +6,6 @@ approximately.
 """
 
 import heapq
-from collections.abc import Iterator
 
 from kademlia.node import Node
 from kademlia.routing import KBucket
@@ -66,9 +65,10 @@ class RoutingTable:
     def nearest(self, target: bytes, count: int, exclude: bytes = b"") -> list[Contact]:
         """Return up to `count` contacts that are nearest to `target` by XOR distance, in order."""
         number = int.from_bytes(target, "big")
+        known = (node for bucket in self._buckets for node in bucket.nodes.values())
         nodes = heapq.nsmallest(
             count,
-            (node for node in self._nodes() if node.id != exclude),
+            (node for node in known if node.id != exclude),
             key=lambda node: node.long_id ^ number,
         )
         return [Contact(node.id, node.ip, node.port) for node in nodes]
@@ -76,10 +76,6 @@ class RoutingTable:
     def ranges(self) -> list[tuple[int, int]]:
         """Return the lowest and highest key of each bucket, as integers."""
         return [(bucket.range[0], bucket.range[1]) for bucket in self._buckets]
-
-    def _nodes(self) -> Iterator[Node]:
-        for bucket in self._buckets:
-            yield from bucket.nodes.values()
 
     def _find_bucket(self, number: int) -> int:
         return next(i for i, bucket in enumerate(self._buckets) if number <= bucket.range[1])

@@ -199,10 +199,8 @@ class LayoutCache:
         self._zones = {node.id: node.zone for node in self.layout.nodes}
         wanted = [*self.layout.previous, self.layout.placement]
         for placement in wanted:
-            table = self._tables.pop(placement, None)
-            if table is None:
-                table = placement.blob_table()
-            self._tables[placement] = table
+            # Inserting a known table again makes it the newest one.
+            self._tables[placement] = self._tables.pop(placement, None) or placement.blob_table()
         self._current = self._tables[self.layout.placement]
         known = self._register_tables
         self._register_tables = {

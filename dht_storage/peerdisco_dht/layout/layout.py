@@ -217,6 +217,10 @@ class Layout(Message, frozen=True, array_like=True):
     def node(self, node: str) -> StorageNode | None:
         return next((entry for entry in self.nodes if entry.id == node), None)
 
+    def is_storage_node(self, node: str) -> bool:
+        """Return True if the node is in the layout, and is neither draining nor gone."""
+        return any(candidate.id == node for candidate in self.placement.candidates())
+
 
 def encode_layout(layout: Layout) -> bytes:
     """Encode the list of storage nodes and replication settings, to send it or to store it.

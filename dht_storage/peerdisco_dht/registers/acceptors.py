@@ -14,10 +14,10 @@ from contextlib import suppress
 from functools import partial
 
 from peerdisco_common.background import loop_time, try_set_result
-from peerdisco_dht.calls import Method
+from peerdisco_dht.calls import Method, complete
 from peerdisco_dht.context import StorageContext
 from peerdisco_dht.layout.cache import QuorumSets
-from peerdisco_dht.layout.epochs import StaleEpoch
+from peerdisco_dht.layout.epochs import EpochRpc, StaleEpoch
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.registers import quorum
 from peerdisco_dht.registers.batching import Batcher
@@ -27,6 +27,7 @@ from peerdisco_dht.registers.messages import (
     AcceptorRequests,
     AcceptorResponse,
     AcceptorResponses,
+    Peek,
 )
 from peerdisco_dht.registers.rows import AcceptorRows
 
@@ -213,6 +214,15 @@ class Acceptors:
             node, ACCEPT, AcceptorRequests(requests), timeout_s=self.timeout_s, epoch=epoch
         )
         return responses.items
+
+
+async def fetch_rows(
+    epochs: EpochRpc, node: NodeId, names: Sequence[str], timeout_s: float, epoch: int | None = None
+) -> dict[str, AcceptorResponse]:
+    """Read one acceptor's rows of the named registers in a single call, without changing them."""
+    request = AcceptorRequests(tuple(map(Peek, names)))
+    reply = await epochs.call(node, ACCEPT, request, timeout_s=timeout_s, epoch=epoch)
+    return dict(zip(names, complete(node, reply.items, names), strict=True))
 
 
 def _estimate_size(queued: _EpochRequest) -> int:

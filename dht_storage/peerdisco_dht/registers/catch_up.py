@@ -8,11 +8,11 @@ the survivor would still lack every tag that was last written during one of its 
 import asyncio
 import logging
 from collections.abc import Collection, Mapping, Sequence
+from itertools import batched
 
 from peerdisco_common.background import loop_time
 from peerdisco_common.backoff import Backoff
 from peerdisco_common.codec import BadMessage
-from peerdisco_dht.calls import complete
 from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import Unavailable
 from peerdisco_dht.fanout import ask_all
@@ -20,9 +20,9 @@ from peerdisco_dht.keys import PARTITIONS, partition_of_name
 from peerdisco_dht.layout.epochs import StaleEpoch
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.registers import quorum
-from peerdisco_dht.registers.acceptors import ACCEPT
+from peerdisco_dht.registers.acceptors import fetch_rows
 from peerdisco_dht.registers.handover import PARTITIONS_AT_A_TIME, fetch_register_names
-from peerdisco_dht.registers.messages import AcceptorRequests, AcceptorResponse, Operation, Peek
+from peerdisco_dht.registers.messages import AcceptorResponse, Operation
 from peerdisco_dht.registers.proposer import Proposer
 from peerdisco_dht.registers.value import READ
 
@@ -96,9 +96,7 @@ class CatchUp:
             if isinstance(listing, Exception):
                 raise listing
             found.update(listing)
-        names = sorted(found)
-        for start in range(0, len(names), REGISTERS_AT_A_TIME):
-            batch = names[start : start + REGISTERS_AT_A_TIME]
+        for batch in batched(sorted(found), REGISTERS_AT_A_TIME, strict=False):
             await self._repair({name: replicas.get(partition_of_name(name), []) for name in batch})
             await asyncio.sleep(PAUSE_S)
 
@@ -109,10 +107,8 @@ class CatchUp:
 
         async def peek(node: NodeId) -> None:
             names = [name for name, nodes in replicas.items() if node in nodes]
-            request = AcceptorRequests(tuple(map(Peek, names)))
             timeout_s = context.config.call_timeout_s
-            reply = await context.epochs.call(node, ACCEPT, request, timeout_s=timeout_s)
-            for name, row in zip(names, complete(node, reply.items, names), strict=True):
+            for name, row in (await fetch_rows(context.epochs, node, names, timeout_s)).items():
                 rows[name][node] = row
 
         asked = sorted({node for nodes in replicas.values() for node in nodes})

@@ -20,6 +20,7 @@ import functools
 import logging
 from collections.abc import Mapping, Sequence
 
+from peerdisco_common.background import set_within
 from peerdisco_common.codec import BadMessage, Message
 from peerdisco_common.grouping import group_pairs
 from peerdisco_dht.calls import NOTHING, Method, Nothing
@@ -81,13 +82,8 @@ class Handover:
         while True:
             self._layout_changed.clear()
             is_in_progress = await self._move_own_partitions()
-            try:
-                async with asyncio.timeout(
-                    self._context.config.retry_s if is_in_progress else None
-                ):
-                    await self._layout_changed.wait()
-            except TimeoutError:
-                continue
+            retry_s = self._context.config.retry_s
+            await set_within(self._layout_changed, retry_s if is_in_progress else None)
 
     async def is_finished(self) -> bool:
         """Return True if every metadata partition has moved to its new nodes.

@@ -9,13 +9,14 @@ A listing is not a snapshot. It may or may not reflect names that are created or
 """
 
 from collections.abc import Mapping, Sequence
+from functools import cache
 from itertools import chain
 from operator import attrgetter
 
 import msgspec
 from msgspec.structs import replace
 
-from peerdisco_common.codec import BadMessage, decode
+from peerdisco_common.codec import decode_or
 from peerdisco_dht.calls import complete
 from peerdisco_dht.config import StorageConfig
 from peerdisco_dht.errors import Unavailable
@@ -116,15 +117,10 @@ def merge(
     """
     newest: dict[str, bytes] = {}
     page_ends: list[str] = []
-    decoded: dict[bytes, NameEntry] = {}
 
+    @cache
     def decode_entry(data: bytes) -> NameEntry:
-        if data not in decoded:
-            try:
-                decoded[data] = decode(data, NameEntry)
-            except BadMessage:
-                decoded[data] = CORRUPT
-        return decoded[data]
+        return decode_or(data, NameEntry, CORRUPT)
 
     for page in pages.values():
         for name, data in zip(page.names, page.entries, strict=True):

@@ -7,7 +7,7 @@ consecutive epochs therefore always intersect.
 
 from collections.abc import Collection, Mapping
 
-from peerdisco_common.codec import BadMessage, decode
+from peerdisco_common.codec import decode_or
 from peerdisco_dht.layout.cache import ABSENT, QuorumSets
 from peerdisco_dht.registers.messages import CORRUPT, ZERO, AcceptorResponse, RegisterValue
 
@@ -68,11 +68,7 @@ def _with_highest_ballot(responses: Mapping[str, AcceptorResponse]) -> list[Acce
 
 
 def _is_readable(response: AcceptorResponse) -> bool:
-    try:
-        decode(response.value, RegisterValue)
-    except BadMessage:
-        return False
-    return True
+    return decode_or(response.value, RegisterValue, None) is not None
 
 
 def find_chosen(

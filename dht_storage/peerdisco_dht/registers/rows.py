@@ -94,7 +94,7 @@ class AcceptorRows:
         self._written_epoch = self._saved_epoch
         """The latest epoch in which the rows are known to have been current."""
         # Older releases do not write EPOCH_ROW. If no tombstone was ever removed, nothing is stale.
-        if not layouts.layout.forgetting.epoch and self._is_storage_node():
+        if not layouts.layout.forgetting.epoch and layouts.layout.is_storage_node(me):
             self._written_epoch = max(self._written_epoch, layouts.epoch)
 
     @property
@@ -113,9 +113,6 @@ class AcceptorRows:
         logger.warning(f"event=registers_set_back to_epoch={self._written_epoch}")
         self._written_epoch = layout.forgetting.epoch
         return False
-
-    def _is_storage_node(self) -> bool:
-        return any(node.id == self._me for node in self._layouts.layout.placement.candidates())
 
     def check_current(self) -> None:
         """Raise ConnectionError if this node may still store keys that the cluster has erased."""

@@ -7,6 +7,7 @@ based on such a value.
 
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import batched
 
 from peerdisco_common.background import each
 from peerdisco_common.codec import BadMessage
@@ -52,10 +53,9 @@ async def read_unconfirmed(context: StorageContext, names: Sequence[str]) -> dic
         nonlocal received_bytes
         timeout_s = context.config.call_timeout_s
         with suppress(OSError, StaleEpoch, BadMessage):
-            for start in range(0, len(peeks_by_node[node]), PEEKS_PER_CALL):
+            for peeks in batched(peeks_by_node[node], PEEKS_PER_CALL, strict=False):
                 if received_bytes > BYTES_MAX:
                     return
-                peeks = tuple(peeks_by_node[node][start : start + PEEKS_PER_CALL])
                 reply = await context.epochs.call(
                     node, ACCEPT, AcceptorRequests(peeks), timeout_s=timeout_s, epoch=epoch
                 )

@@ -4,6 +4,7 @@ import asyncio
 import logging
 import math
 from collections.abc import Callable, Sequence
+from itertools import batched
 
 from peerdisco_common.codec import BadMessage
 from peerdisco_dht.blobs.blob_store import BlobStore
@@ -102,8 +103,7 @@ class ExcessCopies:
             self._settled_at = asyncio.get_running_loop().time()
 
     async def _remove_all(self, replica: NodeId, copies: Sequence[tuple[str, BlobRow]]) -> None:
-        for start in range(0, len(copies), EXCESS_AT_A_TIME):
-            some = copies[start : start + EXCESS_AT_A_TIME]
+        for some in batched(copies, EXCESS_AT_A_TIME, strict=False):
             read = await self._request_verification(replica, some)
             for blob, row in some:
                 # Meanwhile the copy may have been pinned, or this node may need it after all.

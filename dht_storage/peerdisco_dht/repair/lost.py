@@ -11,6 +11,7 @@ import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from heapq import nsmallest
+from itertools import batched
 
 import msgspec
 from msgspec.structs import replace
@@ -261,8 +262,7 @@ class LostBlobs:
 
     async def _select_lost(self, blobs: Sequence[str]) -> list[str]:
         lost: list[str] = []
-        for start in range(0, len(blobs), BATCH_MAX):
-            some = blobs[start : start + BATCH_MAX]
+        for some in batched(blobs, BATCH_MAX, strict=False):
             copies = await count_copies(self._context, some, {}, enough=1, checks_files=True)
             lost += [blob for blob, count in zip(some, copies.found, strict=True) if not count]
             if lost and copies.silent:

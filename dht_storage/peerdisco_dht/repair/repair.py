@@ -234,13 +234,11 @@ class Repair:
 
     async def _scan(self, *, caches: bool) -> None:
         self._core.begin_scan(loop_time())
-        after = ""
         # The scan goes on however many transfers wait, because a blob's last copy may come later.
-        while rows := self._blob_store.scan(after, BATCH_MAX):
-            after = rows[-1][0]
+        for rows in self._blob_store.pages(BATCH_MAX):
             chosen = {blob: row for blob, row in rows if caches or row.role is Role.REPLICA}
             await self._check(chosen, scanning=True)
-            self._core.advance_scan(after, len(rows))
+            self._core.advance_scan(rows[-1][0], len(rows))
             await asyncio.sleep(0)  # A node without peers would otherwise block its event loop.
         self._core.end_scan()
 

@@ -15,6 +15,7 @@ import asyncio
 import logging
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from itertools import batched
 
 import msgspec
 
@@ -96,8 +97,7 @@ class ReplicaRequests:
         """Repeat a request for the nodes that have missed it. Return those that miss it again."""
         nodes = [node for node in nodes if self._context.layouts.layout.node(node)]
         silent: dict[NodeId, None] = {}
-        for start in range(0, len(blobs), BATCH_MAX):
-            some = blobs[start : start + BATCH_MAX]
+        for some in batched(blobs, BATCH_MAX, strict=False):
             await self._tell(dict.fromkeys(nodes, some), replicas, silent)
         return list(silent)
 
@@ -135,9 +135,7 @@ class ReplicaRequests:
 
         Their number may have hidden the request of a tag that uses the default.
         """
-        after = ""
-        while rows := self._blob_store.scan(after, BATCH_MAX):
-            after = rows[-1][0]
+        for rows in self._blob_store.pages(BATCH_MAX):
             await self._raise([blob for blob, row in rows if row.replicas >= previous], USUAL)
             await asyncio.sleep(0)
 
@@ -200,8 +198,7 @@ class ReplicaRequests:
         )
 
         async def notify(node: NodeId) -> None:
-            for start in range(0, len(blobs_by_node[node]), BATCH_MAX):
-                some = tuple(blobs_by_node[node][start : start + BATCH_MAX])
+            for some in batched(blobs_by_node[node], BATCH_MAX, strict=False):
                 await self._context.call(node, REQUEST, ReplicaRequest(some, replicas))
 
         responses = await ask_all(list(blobs_by_node), notify)

@@ -187,7 +187,7 @@ def _append(head: TagHead | None, version: int, request: Append) -> Decision:
         detail=request.source,
         creates=creates,
     )
-    return _make_change(head, event, items=items, attributes=attributes)
+    return make_change(head, event, items=items, attributes=attributes)
 
 
 def _replace(head: TagHead | None, version: int, request: Replace) -> Decision:
@@ -218,7 +218,7 @@ def _replace(head: TagHead | None, version: int, request: Replace) -> Decision:
         summary=request.summary[:DETAIL_CHARACTERS_MAX],
         kind=request.kind[:DETAIL_CHARACTERS_MAX],
     )
-    return _make_change(head or _make_head(request.claim), event, items=request.items)
+    return make_change(head or _make_head(request.claim), event, items=request.items)
 
 
 def _delete(head: TagHead | None, version: int, request: DeleteTag) -> Decision:
@@ -230,7 +230,7 @@ def _delete(head: TagHead | None, version: int, request: DeleteTag) -> Decision:
     # Releases without a quarantine send no time, and expect the deletion to be permanent.
     if request.now or not request.at:
         return Change(None)
-    return _make_change(head, _make_event(version, request, "delete"), deleted=True)
+    return make_change(head, _make_event(version, request, "delete"), deleted=True)
 
 
 def _undelete(head: TagHead | None, version: int, request: Undelete) -> Decision:
@@ -238,7 +238,7 @@ def _undelete(head: TagHead | None, version: int, request: Undelete) -> Decision
         return Refuse(NO_SUCH_TAG)
     if not head.deleted:
         return Refuse(f"{CONFLICT}: a tag of this name already exists")
-    return _make_change(head, _make_event(version, request, "undelete"), deleted=False, over_in=0)
+    return make_change(head, _make_event(version, request, "undelete"), deleted=False, over_in=0)
 
 
 def _end_quarantine(head: TagHead | None, version: int, request: EndQuarantine) -> Decision:
@@ -290,7 +290,7 @@ def _make_event(
     )
 
 
-def _make_change(head: TagHead, event: Event, **fields: object) -> Change:
+def make_change(head: TagHead, event: Event, **fields: object) -> Change:
     """Return a Change that updates fields of a tag, and adds the event to the tag's history."""
     fields |= {"modified": event.at, "history": (event, *head.history[: HISTORY_MAX - 1])}
     return Change(msgspec.structs.replace(head, **fields))
@@ -321,7 +321,7 @@ def _set_attribute(head: TagHead | None, version: int, request: SetAttribute) ->
         return Refuse(TOO_MANY_ATTRIBUTES)
     detail = request.name if request.value is not None else f"-{request.name}"
     event = _make_event(version, request, "attribute", detail=detail[:DETAIL_CHARACTERS_MAX])
-    return _make_change(head, event, attributes=attributes)
+    return make_change(head, event, attributes=attributes)
 
 
 def _set_token(head: TagHead | None, version: int, request: SetToken) -> Decision:
@@ -329,7 +329,7 @@ def _set_token(head: TagHead | None, version: int, request: SetToken) -> Decisio
         return Refuse(NO_SUCH_TAG)
     detail = request.kind.value if request.secret is not None else f"-{request.kind.value}"
     event = _make_event(version, request, "token", detail=detail)
-    return _make_change(head, event, **{f"{request.kind.value}_token": request.secret})
+    return make_change(head, event, **{f"{request.kind.value}_token": request.secret})
 
 
 def _compact(head: TagHead | None, request: Compact) -> Decision:

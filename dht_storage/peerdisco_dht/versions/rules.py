@@ -15,11 +15,11 @@ from peerdisco_dht.tags.head import (
     CONFLICT,
     DENIED,
     GENERATIONS_APART_MAX,
-    HISTORY_MAX,
     LIMIT,
     NO_SUCH_TAG,
     TagKind,
     count,
+    make_change,
 )
 from peerdisco_dht.tags.messages import (
     Action,
@@ -248,9 +248,7 @@ def _revert(head: TagHead | None, version: int, request: Revert) -> Decision:
         detail=str(request.target),
         removed=request.comparison.removed,
     )
-    history = (event, *head.history[: HISTORY_MAX - 1])
-    restored = replace(head, items=request.items, deleted=False, over_in=0)
-    return Change(replace(restored, modified=request.at, history=history))
+    return make_change(head, event, items=request.items, deleted=False, over_in=0)
 
 
 def _drop(head: TagHead | None, request: DropVersions) -> Decision:

@@ -17,7 +17,7 @@ from peerdisco_dht.errors import (
 )
 from peerdisco_dht.registers.router import Router
 from peerdisco_dht.tags.deltas import Rewinder
-from peerdisco_dht.tags.head import check_name, open_content
+from peerdisco_dht.tags.head import check_name
 from peerdisco_dht.tags.messages import Comparison, DeletedTag, Event, KeptVersion, TagHead, Urls
 from peerdisco_dht.tags.tags import (
     RACE_PAUSE_S,
@@ -27,8 +27,9 @@ from peerdisco_dht.tags.tags import (
     TagInfo,
     Tags,
     UrlPinner,
+    check_reader,
 )
-from peerdisco_dht.tags.tokens import ANONYMOUS, Caller, Protected, may_read
+from peerdisco_dht.tags.tokens import ANONYMOUS, Caller, may_read
 from peerdisco_dht.versions.pages import Pages
 from peerdisco_dht.versions.rules import DropVersions, Revert, latest_versions
 
@@ -79,7 +80,7 @@ class VersionedTags(Tags):
         listed only if the caller has the token of the deleted tag.
         """
         version, head = await self._read_head(name)
-        _check_reader(name, head, caller)
+        check_reader(name, head, caller)
         if not before:
             return _list_latest(head, version)
         listed: list[tuple[Event, bool]] = []
@@ -173,7 +174,7 @@ class VersionedTags(Tags):
         pins: AsyncExitStack,
     ) -> Revert:
         current, head = await self._read_head(name)
-        _check_reader(name, head, caller)
+        check_reader(name, head, caller)
         if if_version not in (None, current):
             raise Conflict(
                 f"tag {name!r} has changed: its version is {current}, not {if_version}. Nothing "
@@ -227,13 +228,6 @@ class VersionedTags(Tags):
             )
         raise self._make_not_kept_error(name, change.version - 1)
 
-    async def _read_head(self, name: str) -> tuple[int, TagHead]:
-        value = await self._read(name)
-        head = open_content(name, value)
-        if head is None:
-            raise NoSuchTag(name)
-        return value.version, head
-
     async def _load_path(
         self, name: str, head: TagHead, current: int, version: int, caller: Caller
     ) -> list[KeptVersion]:
@@ -244,7 +238,7 @@ class VersionedTags(Tags):
         latest = latest_versions(head, current, 0.0)
         path = [kept for kept in latest if kept.event.version >= version]
         path += await self._pages.versions(head.log, since=version)
-        _check_reader(name, _find_origin(path) or head, caller)
+        check_reader(name, _find_origin(path) or head, caller)
         if not 0 < version <= current:
             raise NoSuchVersion(f"tag {name!r} has no version {version}; its newest is {current}")
         if path[-1].event.version != version:
@@ -301,12 +295,3 @@ def _find_origin(path: Sequence[KeptVersion]) -> DeletedTag | None:
     Returns None if that version belongs to the current tag of this name.
     """
     return next((kept.deleted for kept in reversed(path) if kept.deleted is not None), None)
-
-
-def _check_reader(name: str, tag: Protected, caller: Caller) -> None:
-    if may_read(tag, caller.token):
-        return
-    message = f"missing or wrong read token for tag {name!r}"
-    if isinstance(tag, DeletedTag):
-        message += ": this version needs the token that the tag had when it was deleted"
-    raise Denied(message)
