@@ -52,6 +52,12 @@ def open_url(cluster: Cluster, url: str) -> tuple[IO[bytes], int]:
     )
 
 
+def read_blob(cluster: Cluster, blob: str) -> bytes:
+    """Return the whole contents of a blob, given its ID or its `blob:` URL."""
+    with cluster.open_blob(urls.blob_id(blob)) as file:
+        return file.read()
+
+
 def open_any(cluster: Cluster, replicas: Sequence[str], contents: bytes | None = None) -> IO[bytes]:
     """Open the first replica that can be opened, as a binary file.
 

@@ -68,9 +68,8 @@ class Remembered:
             for result in self._stored.read(run)
             if where(*self._load(result))
         }
-        if not keys:
-            return 0
-        self._stored.rewrite(listing, dict.fromkeys(keys))
+        if keys:
+            self._stored.rewrite(listing, dict.fromkeys(keys))
         return len(keys)
 
     def upload(self) -> int:

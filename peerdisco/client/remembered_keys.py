@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, NotFound, Refused
 from peerdisco.client.jobs.progress import show_step
+from peerdisco.client.opening import read_blob
 from peerdisco.client.transport.forking import PICKLING
 from peerdisco.dataflow.remembered import Pickled
 from peerdisco.host.storage.folder_memo_store import FolderMemoStore, folder_of
@@ -70,8 +71,7 @@ class StoredResults:
         """Yield the results in one file."""
         if self._cluster.ends_with_us:
             return results_in((folder_of(self._name) / run).read_bytes())
-        with self._cluster.open_blob(blob_id(run)) as blob:
-            return results_in(blob.read())
+        return results_in(read_blob(self._cluster, run))
 
     def rewrite(self, listing: Listing, new_keys: Mapping[bytes, bytes | None]) -> None:
         """Give results new keys, and delete those whose new key is None.

@@ -55,11 +55,9 @@ class TagRequests:
             NotFound: The tag does not exist, or the version is no longer retained.
         """
         path = tag_path(name)
-        headers = token_header(token)
-        if version is None:
-            return self.session.call("GET", path, TagView, headers=headers)
-        path += f"/versions/{check_version(version)}"
-        return self.session.call("GET", path, TagView, headers=headers)
+        if version is not None:
+            path += f"/versions/{check_version(version)}"
+        return self.session.call("GET", path, TagView, headers=token_header(token))
 
     def attributes(self, name: str, *, token: str | None = None) -> dict[str, str]:
         """Return all attributes of a tag, without fetching its entries."""

@@ -4,12 +4,13 @@ import socket
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
-from urllib.parse import quote, urlsplit
+from urllib.parse import urlsplit
 
 import msgspec
 
 from peerdisco.client.errors import Refused, refuse_outdated_node
 from peerdisco.client.names import owner
+from peerdisco.client.request_parts import user_header
 from peerdisco.client.target import BadPeer
 from peerdisco.client.transport.connection import CONNECT_TIMEOUT_S
 from peerdisco.client.transport.session import Session, responds_at
@@ -22,7 +23,7 @@ from peerdisco.security.tokens import (
     parse_token,
 )
 from peerdisco_common.addresses import Address, format_address
-from peerdisco_common.rest.messages import USER_HEADER, ClientString, JoinCommand, LoginLink
+from peerdisco_common.rest.messages import ClientString, JoinCommand, LoginLink
 from peerdisco_common.rest.tokens import NewToken, Revoke, Revoked, TokenPage
 
 PATH = "/api/v1/tokens"
@@ -133,8 +134,9 @@ class Tokens:
     def _new[T: (ClientString, JoinCommand, LoginLink)](
         self, path: str, kind: type[T], request: NewToken
     ) -> T:
-        headers = {USER_HEADER: quote(owner(), safe="@")}
-        created = self._session.call("POST", path, kind, value=request, headers=headers)
+        created = self._session.call(
+            "POST", path, kind, value=request, headers=user_header(owner())
+        )
         if request != NewToken() and not created.id:
             refuse_outdated_node()  # The token would have full access.
         return created

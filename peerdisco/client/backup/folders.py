@@ -18,6 +18,7 @@ from typing import IO, BinaryIO, Protocol
 
 from peerdisco.client.errors import BadInput, PeerdiscoError
 from peerdisco.client.simulating import check_write
+from peerdisco.host.descriptors import closing_descriptor
 from peerdisco.stores.objects import NoBucket
 from peerdisco.stores.store import NewFile, Store
 from peerdisco.stores.urls import open_store
@@ -248,11 +249,10 @@ class _Local:
 
 def _sync(path: Path) -> None:
     # Windows syncs only files that are open for writing.
-    descriptor = os.open(path, os.O_RDWR if is_windows() else os.O_RDONLY)
-    try:
+    with closing_descriptor(
+        os.open(path, os.O_RDWR if is_windows() else os.O_RDONLY)
+    ) as descriptor:
         os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def _open_remote(url: str, name: str) -> BackupFolder:

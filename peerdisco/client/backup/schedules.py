@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from peerdisco.client.backup.manifests import SavedTag
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import NotFound
+from peerdisco.client.opening import read_blob
 from peerdisco.client.schedules import PATH, call_schedule
 from peerdisco.client.warnings import warn
 from peerdisco.jobpack import is_retired, parse, without_retired_interpreter
@@ -104,8 +105,7 @@ def restore_schedule(cluster: Cluster, tag: SavedTag, *, overwrite: bool) -> boo
     request = replace(request, paused=True, replace=overwrite)
     call_schedule(cluster.session, "PUT", name, value=request)
     warn(f"the restored schedule {name} is paused. To start it: peerdisco schedule resume {name}")
-    with cluster.open_blob(request.pack) as file:
-        spec = without_retired_interpreter(parse(file.read(), python=None).spec)
+    spec = without_retired_interpreter(parse(read_blob(cluster, request.pack), python=None).spec)
     if spec.environment and is_retired(spec.python):
         warn(
             f"the packages of {name} were resolved for Python {spec.python}. Before you resume the "

@@ -8,8 +8,8 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, NotFound
 from peerdisco.client.items.resumption import Resumption
 from peerdisco.client.jobs.plain_names import explain_shorthand
+from peerdisco.client.opening import read_blob
 from peerdisco_common.rest.jobs import DoneBatch
-from peerdisco_common.urls import blob_id
 
 POLL_S = 5.0
 
@@ -22,7 +22,9 @@ def load_resumption(cluster: Cluster, name: str, ignored: int) -> Resumption:
     try:
         pack = cluster.job_pack(name)
         _check_resumable(name, pack)
-        return Resumption(pack, _wait_for_batches(cluster, name), partial(_read, cluster), ignored)
+        return Resumption(
+            pack, _wait_for_batches(cluster, name), partial(read_blob, cluster), ignored
+        )
     except NotFound as error:
         if advice := explain_shorthand(cluster, name):
             raise BadJob(f"cannot resume {name}: {advice}") from None
@@ -68,8 +70,3 @@ def _wait_for_batches(cluster: Cluster, name: str) -> list[DoneBatch]:
                 f"peerdisco: waiting for the end of {name} to resume it; {count:,} of "
                 f"{page.items:,} items are done. `peerdisco job kill {name}` ends it now\n"
             )
-
-
-def _read(cluster: Cluster, url: str) -> bytes:
-    with cluster.open_blob(blob_id(url)) as blob:
-        return blob.read()

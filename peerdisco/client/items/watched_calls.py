@@ -31,17 +31,13 @@ class WatchedCalls:
         Steps.current.work.excuse_call(self)
 
 
-class WatchedFuture(futures.Future[Any]):
-    """A future that records whether the program has retrieved its result or exception."""
+class ExcusingFuture(futures.Future[Any]):
+    """A future that notices when the program retrieves its result or exception.
 
-    def __init__(self, function: str) -> None:
-        super().__init__()
-        self._calls = WatchedCalls(function)
+    From then on, a failure of the call counts as handled.
+    """
 
-    def set_exception(self, exception: BaseException | None) -> None:
-        if exception is not None and not self.done():
-            self._calls.note_failure(exception)
-        super().set_exception(exception)
+    _calls: WatchedCalls
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
         error = super().exception(timeout)
@@ -51,3 +47,16 @@ class WatchedFuture(futures.Future[Any]):
     def result(self, timeout: float | None = None) -> Any:
         self.exception(timeout)
         return super().result()
+
+
+class WatchedFuture(ExcusingFuture):
+    """An Executor's future, which also records the failure of its call."""
+
+    def __init__(self, function: str) -> None:
+        super().__init__()
+        self._calls = WatchedCalls(function)
+
+    def set_exception(self, exception: BaseException | None) -> None:
+        if exception is not None and not self.done():
+            self._calls.note_failure(exception)
+        super().set_exception(exception)

@@ -25,6 +25,7 @@ from peerdisco.client.jobs.inputs import Location, find_inputs
 from peerdisco.client.jobs.output import is_external
 from peerdisco.client.jobs.planning import JobPlan
 from peerdisco.client.jobs.recipes import find_spare_attributes
+from peerdisco.client.opening import read_blob
 from peerdisco.client.steps.constants import ITEMS, PartsWithConstants
 from peerdisco.client.steps.current import Parts, current_attempt
 from peerdisco.client.steps.tag_requests import identify_entry, summarize
@@ -37,7 +38,6 @@ from peerdisco.program.value_hash import encoded
 from peerdisco.spec.job_options import DISCO_PACK
 from peerdisco.spec.messages.stage_messages import StageSpec
 from peerdisco_common.plural import plural
-from peerdisco_common.urls import blob_id
 
 PREVIEW_ITEMS_MAX = 8
 PREVIEW_DEPTH_MAX = 3
@@ -103,15 +103,10 @@ def describe_map(
     `values` contains the function and the options, and `sequences` the map's iterables, which are
     not iterated again unless they are lists or tuples. Raises BadJob.
     """
-
-    def read(url: str) -> bytes:
-        with cluster.open_blob(blob_id(url)) as blob:
-            return blob.read()
-
-    item_keys = ItemKeys(read)
+    item_keys = ItemKeys(functools.partial(read_blob, cluster))
     digest = hashlib.sha256()
     for block in blocks:
-        data = block.data or read(block.url)
+        data = block.data or read_blob(cluster, block.url)
         keys = item_keys.of_block(data, maker.setup)
         # If an item has no key, only identical pickles prove that it is unchanged.
         digest.update(data if None in keys else b"".join(filter(None, keys)))

@@ -41,10 +41,10 @@ def describe_params(
 
 def find_changed_params(old: JobSpec, new: JobSpec, stage: str) -> str:
     """Describe a change of `params` that would affect a stage, or return an empty string."""
-    before, now = _select(old, OF_PARAMS), _select(new, OF_PARAMS)
+    before, now = traits_of(old, OF_PARAMS), traits_of(new, OF_PARAMS)
     changed = {name for name in before | now if before.get(name) != now.get(name)}
     for spec in (old, new):
-        read = set(_select(spec, OF_PARAMS_READ).get(stage, "").split())
+        read = set(traits_of(spec, OF_PARAMS_READ).get(stage, "").split())
         if not read:
             return ""
         if WHOLE not in read | changed:
@@ -53,7 +53,8 @@ def find_changed_params(old: JobSpec, new: JobSpec, stage: str) -> str:
     return f"it had other params{named}" if changed else ""
 
 
-def _select(spec: JobSpec, number: int) -> dict[str, str]:
+def traits_of(spec: JobSpec, number: int) -> dict[str, str]:
+    """Return a job's traits by name, for a stage's number or for a constant such as OF_PARAMS."""
     return {name: value for stage, name, value in spec.traits if stage == number}
 
 

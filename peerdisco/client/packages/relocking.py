@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from peerdisco import jobpack
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, BadJob, PeerdiscoError
+from peerdisco.client.opening import read_blob
 from peerdisco.client.packages.cache import Resolution
 from peerdisco.client.packages.requests import Request
 from peerdisco.client.packages.resolving import resolve_request
@@ -96,8 +97,7 @@ def relock(
     target = _Target(python, (python,) if is_trial else node_pythons, facts.platforms)
     outcomes = []
     for view in [cluster.schedules.show(name)] if name else cluster.schedules.list():
-        with cluster.open_blob(blob_id(cluster.tag(view.program_tag).urls[0][0])) as file:
-            program = file.read()
+        program = read_blob(cluster, cluster.tag(view.program_tag).urls[0][0])
         old = jobpack.parse(program, python=None).spec.environment
         if old is None:
             continue

@@ -101,15 +101,14 @@ def _resolve_with_workers(
     Packages that only the workers need are also locked if possible, for nodes with another Python
     version or an older release.
     """
-    job_only = inputs.without_workers() if request.nodes_have_python else None
+    if not request.nodes_have_python:
+        packages = run_compile(inputs, preferred)
+        return packages, packages
+    job_only = inputs.without_workers()
     try:
         packages = run_compile(inputs, preferred)
     except BadJob:
-        if job_only is None:
-            raise
         packages = run_compile(job_only, preferred)
-        return packages, packages
-    if job_only is None:
         return packages, packages
     return packages, run_compile(
         job_only, [_format_pin(package) for package in packages if "version" in package]

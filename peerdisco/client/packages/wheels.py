@@ -7,7 +7,6 @@ sent with the job if only the request names its source: a path, URL, repository 
 import hashlib
 import os
 import shutil
-import tarfile
 import tempfile
 from collections.abc import Mapping
 from contextlib import suppress
@@ -21,8 +20,8 @@ from peerdisco.client.packages.inputs import Inputs, local_path, without_ours_in
 from peerdisco.client.packages.platforms import Platform
 from peerdisco.client.packages.requests import Request
 from peerdisco.client.packages.tools import ToolError, Tools
+from peerdisco.client.storage.upload import identify_blob
 from peerdisco.messages import Wheel
-from peerdisco_common.urls import BLOB
 
 FOR_ALL = "-none-any.whl"
 BUILD_TIME = "315532800"
@@ -168,8 +167,7 @@ class Wheels:
             folder = Path(local_path(source))
             self._watch(str(folder))
         else:
-            is_filtered = hasattr(tarfile, "data_filter") and archive.suffix != ".zip"
-            options: dict[str, Any] = {"filter": "data"} if is_filtered else {}
+            options: dict[str, Any] = {} if archive.suffix == ".zip" else {"filter": "data"}
             shutil.unpack_archive(archive, folder, **options)
             entries = list(folder.iterdir())
             if len(entries) == 1:
@@ -195,14 +193,9 @@ class Wheels:
 
 def describe_wheel(file: str) -> Wheel:
     """Describe a wheel file by its name, its size and the URL that its blob will have."""
-    from peerdisco_dht.blobs.identity import CHUNK_BYTES, Chunker  # its package is slow to import
-
-    chunker = Chunker()
     with open(file, "rb") as source:
-        while piece := source.read(CHUNK_BYTES):
-            list(chunker.push(piece))
-    chunker.finish()
-    return Wheel(os.path.basename(file), BLOB + chunker.chunk_list().id, chunker.size)
+        blob = identify_blob(source)
+    return Wheel(os.path.basename(file), blob.url, blob.size)
 
 
 def _move_to_cache(file: Path) -> Path:

@@ -11,11 +11,12 @@ from http import HTTPStatus
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import NoCluster, NotFound, Refused, Unavailable
+from peerdisco.client.opening import read_blob
 from peerdisco.client.resolve import connect
 from peerdisco.client.steps.current import Attempt
 from peerdisco.client.transport.session import Session
 from peerdisco.spec.reports import run_logs
-from peerdisco_common.urls import BLOB, blob_id
+from peerdisco_common.urls import BLOB
 
 OUTAGE_S_MAX = 600.0
 """How long an attempt waits for an unreachable cluster before it gives up."""
@@ -54,8 +55,7 @@ class FencedLog:
         with self._interrupting():
             for entry in filter(run_logs.is_record, self.earlier):
                 if entry.startswith(BLOB):
-                    with self.cluster.open_blob(blob_id(entry)) as blob:
-                        yield blob.read()
+                    yield read_blob(self.cluster, entry)
                 else:
                     yield run_logs.decode_inline(entry)
 

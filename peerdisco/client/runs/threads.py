@@ -11,25 +11,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
 from peerdisco.client.errors import JobError
-from peerdisco.client.items.watched_calls import WatchedCalls
-
-
-class _ReadFuture(Future[Any]):
-    """A thread pool's future that notices when the program reads its outcome.
-
-    From then on, a failure of the call counts as handled.
-    """
-
-    call: WatchedCalls
-
-    def exception(self, timeout: float | None = None) -> BaseException | None:
-        error = super().exception(timeout)
-        self.call.excuse()
-        return error
-
-    def result(self, timeout: float | None = None) -> Any:
-        self.exception(timeout)
-        return super().result()
+from peerdisco.client.items.watched_calls import ExcusingFuture, WatchedCalls
 
 
 def watch_threads() -> None:
@@ -61,8 +43,8 @@ def _watch_future(future: Future[Any], call: WatchedCalls) -> None:
         if error is not None and _is_from_job(error):
             call.note_failure(error)
 
-    future.__class__ = _ReadFuture
-    vars(future)["call"] = call
+    future.__class__ = ExcusingFuture
+    vars(future)["_calls"] = call
     future.add_done_callback(note_outcome)
 
 

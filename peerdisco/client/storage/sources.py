@@ -3,6 +3,7 @@
 import errno
 import io
 import os
+import shutil
 import tempfile
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
@@ -108,8 +109,7 @@ class UploadSource:
             return
         with SpooledInput.make() as spool:
             with self.open(cluster) as file:
-                while block := file.read(COPY_BYTES):
-                    spool.write(block)
+                shutil.copyfileobj(file, spool, COPY_BYTES)
             spool.flush()
             yield whole(Path(spool.name))
 

@@ -1,6 +1,7 @@
 """Extracts the files of a tar archive into temporary files, for `DDFS.tarblobs`."""
 
 import gzip
+import shutil
 import tarfile
 from collections.abc import Iterator
 from contextlib import nullcontext
@@ -44,8 +45,7 @@ def _spool(content: IO[bytes], name: str, *, compress: bool) -> IO[bytes]:
         with (
             gzip.GzipFile(name, "wb", GZIP_LEVEL, spool) if compress else nullcontext(spool) as file
         ):
-            while block := content.read(COPY_BYTES):
-                file.write(block)
+            shutil.copyfileobj(content, file, COPY_BYTES)
     except BaseException:
         spool.close()
         raise

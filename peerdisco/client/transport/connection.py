@@ -307,12 +307,9 @@ def pinned_context(
 
     Raises WrongCluster if the node at `address` belongs to another cluster, or OSError.
     """
-    connection = Connection(address, unchecked_context())
-    try:
+    with contextlib.closing(Connection(address, unchecked_context())) as connection:
         response = connection.exchange("GET", "/ca.pem", b"", {}, timeout_s)
         pem = response.read(PEM_BYTES_MAX).decode("ascii", "replace")
-    finally:
-        connection.close()
     try:
         actual = fingerprint_of(ssl.PEM_cert_to_DER_cert(pem))
     except ValueError:

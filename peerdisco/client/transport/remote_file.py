@@ -45,6 +45,8 @@ class RemoteFile(io.BufferedReader):
         name: The name of the file that was stored; the URL if it had none.
     """
 
+    name: str = ""  # This hides the read-only attribute of `BufferedReader`.
+
     def __init__(
         self,
         session: Session,
@@ -58,15 +60,7 @@ class RemoteFile(io.BufferedReader):
         self._stream = _Stream(session, path, start, stop, relocate)
         super().__init__(self._stream, BUFFER_BYTES)
         self.url = url or blob_url(path.rpartition("/")[2])
-        self._name = self.url
-
-    @property
-    def name(self) -> str:
-        return self._name
-
-    @name.setter
-    def name(self, name: str) -> None:
-        self._name = name
+        self.name = self.url
 
     def __len__(self) -> int:
         """Return the blob's size in bytes, sending a request if nothing has been read yet."""

@@ -10,7 +10,7 @@ import secrets
 import threading
 import time
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, closing, nullcontext
 from dataclasses import replace
 from http import HTTPStatus
 from http.client import HTTPResponse
@@ -104,10 +104,8 @@ def _received_bytes(attempt: Attempt, upload: NodeRequest, wait_s: float) -> int
     while True:
         try:
             connection, response = attempt(query)
-            try:
+            with closing(connection):
                 data = response.read()
-            finally:
-                connection.close()
         except ConnectionRefusedError:
             return None  # the node has stopped, and its partial upload is lost
         except NETWORK_ERRORS:
