@@ -6,38 +6,29 @@ generation reports the same (see `head.EndQuarantine`). So one jump of a clock d
 undelete either commits before that change or is refused, so a restored tag has all its blobs.
 """
 
-from collections.abc import Callable
-
 from peerdisco_common.codec import encode
+from peerdisco_dht.context import StorageContext
 from peerdisco_dht.registers.messages import Operation, RegisterValue, Result
 from peerdisco_dht.registers.router import Router
 from peerdisco_dht.tags.head import is_over, open_content
 from peerdisco_dht.tags.messages import EndQuarantine, TagHead
 
 
-class Quarantine:
-    """Permanently discards the tags that were deleted at least `quarantine_s` seconds ago."""
+async def find_protected_head(
+    context: StorageContext, router: Router, register: str, value: RegisterValue, generation: int
+) -> TagHead | None:
+    """Return a tag's state if garbage collection must keep the tag's blobs, or else None.
 
-    def __init__(self, router: Router, wall_time: Callable[[], float], quarantine_s: float) -> None:
-        self._router = router
-        self._wall_time = wall_time
-        self._quarantine_s = quarantine_s
-
-    async def find_protected_head(
-        self, register: str, value: RegisterValue, generation: int
-    ) -> TagHead | None:
-        """Return a tag's state if garbage collection must keep the tag's blobs, or else None.
-
-        If a deleted tag is too old to be restored, that fact is written to the tag. Pass a
-        `generation` of 0 for a dry run, which writes nothing. Raises Unavailable if the tag cannot
-        be read or written.
-        """
-        head = open_content(register, value)
-        if head is None or not head.deleted or not generation:
-            return head
-        if self._wall_time() - head.modified < self._quarantine_s:
-            return head
-        action = encode(EndQuarantine(value.version, generation))
-        response = await self._router.submit(register, Operation(action))
-        is_discarded = response.result is Result.APPLIED and is_over(head, generation)
-        return None if is_discarded else head
+    If a deleted tag is too old to be restored, that fact is written to the tag. Pass a `generation`
+    of 0 for a dry run, which writes nothing. Raises Unavailable if the tag cannot be read or
+    written.
+    """
+    head = open_content(register, value)
+    if head is None or not head.deleted or not generation:
+        return head
+    if context.wall_time() - head.modified < context.config.quarantine_s:
+        return head
+    action = encode(EndQuarantine(value.version, generation))
+    response = await router.submit(register, Operation(action))
+    is_discarded = response.result is Result.APPLIED and is_over(head, generation)
+    return None if is_discarded else head
