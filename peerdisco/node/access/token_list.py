@@ -16,6 +16,7 @@ from collections.abc import Callable
 
 from peerdisco.machine import Disk
 from peerdisco.security.tokens import BadToken, Grant
+from peerdisco_common.background import set_within
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht import Registers, StorageError
 
@@ -191,10 +192,7 @@ class TokenList:
         self._wanted.set()
 
     async def _wait_for_refresh(self) -> None:
-        try:
-            async with asyncio.timeout(WAIT_S):
-                await self._tried.wait()
-        except TimeoutError:
+        if not await set_within(self._tried, WAIT_S):
             self._is_failing = self._wanted.is_set()  # unless the read has just ended
 
     async def _change(

@@ -91,7 +91,7 @@ from peerdisco.worker.messages import (
     Waiting,
     encode,
 )
-from peerdisco_common.background import background
+from peerdisco_common.background import background, set_within
 from peerdisco_common.urls import blob_id
 from peerdisco_dht import Blobs, StorageError
 
@@ -435,10 +435,7 @@ class Runner:
                 )
             return running.variables.mask.apply_to_fields(outcome, *MASKED_FIELDS)
 
-        try:
-            async with asyncio.timeout(self._config.start_timeout_s):
-                await self.files.ready.wait()
-        except TimeoutError:
+        if not await set_within(self.files.ready, self._config.start_timeout_s):
             return self._failures.fail(ErrorKind.NODE, "the node is not ready to run tasks")
         task = running.assignment
         try:

@@ -6,6 +6,7 @@ therefore start even if its token has expired or was revoked. The network protoc
 
 import logging
 import sys
+from contextlib import aclosing
 from dataclasses import dataclass
 
 from peerdisco.config import NodeConfig
@@ -116,11 +117,9 @@ async def _check_udp(
     cipher = PacketCipher(KeyRing([secret.gossip_key]), sender, machine.entropy(8))
     open_port = UDP_PORTS[config.udp]
     datagrams = await Datagrams.open(sender, cipher, config.udp_host, config.peer_port, open_port)
-    try:
+    async with aclosing(datagrams):
         if not await Reachability(datagrams).reach(list(addresses), timeout=UDP_TIMEOUT_S):
             raise build_udp_error(addresses)
-    finally:
-        await datagrams.aclose()
 
 
 def _parse_join_token(text: str | None, option: str) -> Token | None:

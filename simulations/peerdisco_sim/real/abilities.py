@@ -7,6 +7,7 @@ and listed in the report with the reason.
 import os
 import tempfile
 from collections.abc import Callable
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -52,29 +53,25 @@ def _why_not(attempt: Callable[[], None]) -> str:
 def _try_network() -> None:
     switch = Switch(f"{PREFIX}{os.getpid()}-probe")
     switch.open()
-    try:
+    with closing(switch):
         host = switch.add()
         host.block([host.address])
         host.lose(0.5)
         host.heal()
-    finally:
-        switch.close()
 
 
 def _try_power() -> None:
     """Check that a power cut loses a file that was not synced."""
-    with tempfile.TemporaryDirectory(prefix=f"{PREFIX}-probe-") as directory:
-        disk = PowerDisk(Path(directory), "probe", _PROBE_MIB)
-        try:
-            disk.make()
-            (disk.directory / "unsynced").write_bytes(b"gone")
-            disk.cut()
-            disk.unmount()
-            disk.mount()
-            if (disk.directory / "unsynced").exists():
-                raise ToolFailed(
-                    "cannot simulate power cuts on this machine: the loop device keeps unsynced "
-                    "writes"
-                )
-        finally:
-            disk.close()
+    with (
+        tempfile.TemporaryDirectory(prefix=f"{PREFIX}-probe-") as directory,
+        closing(PowerDisk(Path(directory), "probe", _PROBE_MIB)) as disk,
+    ):
+        disk.make()
+        (disk.directory / "unsynced").write_bytes(b"gone")
+        disk.cut()
+        disk.unmount()
+        disk.mount()
+        if (disk.directory / "unsynced").exists():
+            raise ToolFailed(
+                "cannot simulate power cuts on this machine: the loop device keeps unsynced writes"
+            )

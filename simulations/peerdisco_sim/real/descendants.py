@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from peerdisco.host.descriptors import closing_descriptor
 from peerdisco_common.grouping import group_by
 
 _PROCESSES = Path("/proc")
@@ -95,16 +96,12 @@ def _hold_process(pid: int) -> Iterator[Callable[[int], None]]:
     A later process that reuses the PID is not signalled, provided that Python supports
     `os.pidfd_open`.
     """
-    if not hasattr(
-        os, "pidfd_open"
-    ):  # as in conda's builds: then the caller's check is the only guard
+    # Conda's builds lack this function, and then the caller's check is the only guard.
+    if not hasattr(os, "pidfd_open"):
         yield partial(os.kill, pid)
         return
-    handle = os.pidfd_open(pid)
-    try:
+    with closing_descriptor(os.pidfd_open(pid)) as handle:
         yield partial(signal.pidfd_send_signal, handle)
-    finally:
-        os.close(handle)
 
 
 def _list_pids() -> list[int]:

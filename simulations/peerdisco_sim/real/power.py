@@ -12,6 +12,7 @@ import struct
 import time
 from pathlib import Path
 
+from peerdisco.host.descriptors import closing_descriptor
 from peerdisco.host.storage.disk import sync_directory
 from peerdisco_sim.real.shell import ToolFailed, call
 
@@ -67,23 +68,17 @@ class PowerDisk:
 
     def cut(self) -> None:
         """Cut the power now. Processes that still use the file system get EIO."""
-        descriptor = os.open(self._point, os.O_RDONLY | os.O_DIRECTORY)
-        try:
+        with closing_descriptor(os.open(self._point, os.O_RDONLY | os.O_DIRECTORY)) as descriptor:
             fcntl.ioctl(descriptor, _SHUTDOWN, struct.pack("I", _NO_LOG_FLUSH))
-        finally:
-            os.close(descriptor)
 
     def fill(self, free_share: float = 0.0) -> None:
         """Fill the disk until `free_share` of it is free; at 0, writes fail with ENOSPC."""
         kept = int(free_share * self._size_bytes)
-        balloon = os.open(self._point / _BALLOON, os.O_WRONLY | os.O_CREAT, 0o600)
-        try:
+        with (self._point / _BALLOON).open("ab") as balloon:
             for size in (1 << 20, 1 << 12):
                 with contextlib.suppress(OSError):
                     while self._free_bytes() > kept:
-                        os.posix_fallocate(balloon, os.fstat(balloon).st_size, size)
-        finally:
-            os.close(balloon)
+                        os.posix_fallocate(balloon.fileno(), balloon.seek(0, os.SEEK_END), size)
 
     def _free_bytes(self) -> int:
         space = os.statvfs(self._point)

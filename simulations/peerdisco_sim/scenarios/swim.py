@@ -9,6 +9,7 @@ not declare any running node dead.
 import asyncio
 import hashlib
 from base64 import b32encode
+from contextlib import closing
 
 from peerdisco_gossip import (
     Datagrams,
@@ -60,11 +61,9 @@ async def exchange(address: tuple[str, int], request: bytes, *, timeout: float) 
     """Exchange member lists with another node over TCP (a push-pull), and return its list."""
     async with asyncio.timeout(timeout):
         reader, writer = await asyncio.open_connection(*address)
-        try:
+        with closing(writer):
             _write(writer, request)
             return await _read(reader)
-        finally:
-            writer.close()
 
 
 async def member(sim: SimNode, rows: list[Row], views: Views) -> None:

@@ -7,6 +7,7 @@ records genuine datagrams, and replays them unchanged, truncated or with flipped
 
 import asyncio
 from collections.abc import Mapping
+from contextlib import suppress
 
 import aiohttp
 
@@ -91,27 +92,23 @@ class IntruderWork(Work):
         proof = PlaintextSecurity(FOREIGN.raw, b"i" * 32).request_headers(ANY_NODE)
         headers = draws.choice(({}, proof, {"X-Peerdisco-Node": "a" * 32}))
         timeout = aiohttp.ClientTimeout(total=2.0)
-        try:
+        with suppress(OSError, aiohttp.ClientError):
             async with session.post(
                 url, data=draws.randbytes(draws.randrange(200)), headers=headers, timeout=timeout
             ) as response:
                 if response.status < 400 or response.status >= 500:
                     self.wrong("M7 intruder not refused", f"{url}: {response.status}", name)
-        except OSError, aiohttp.ClientError:
-            pass
 
     async def _talk(self, draws: Stream) -> None:
         """Send random bytes to a TCP port, or half a request."""
         ip = self.arena.cluster.node(draws.choice(self.arena.cluster.names)).ip
         words = draws.choice((b"", b"GET / HT", draws.randbytes(100), b"POST /x HTTP/1.1\r\n\r\n"))
-        try:
+        with suppress(OSError):
             async with asyncio.timeout(2.0):
                 _, writer = await asyncio.open_connection(ip, draws.choice((PEER_PORT, HTTP_PORT)))
                 writer.write(words)
                 await writer.drain()
                 writer.close()
-        except OSError:
-            pass
 
     async def _foreign_node(self) -> None:
         """Run a node of another cluster that is wrongly configured to join this cluster."""

@@ -22,7 +22,7 @@ from aiohttp import web
 
 from peerdisco.machine import Movers
 from peerdisco.node.api.storage.bodies import count_body_bytes, read_blob_pieces, stop_mover
-from peerdisco_common.background import try_set_exception
+from peerdisco_common.background import set_within, try_set_exception
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.rest.errors import BadRequest, Conflict, NotFound, TooSlow, Unavailable
 from peerdisco_common.rest.messages import UPLOAD_HEADER, BlobView
@@ -174,13 +174,10 @@ class Uploads:
     async def _read_pieces(self, name: str, upload: _Upload) -> AsyncGenerator[Piece]:
         """Yield the bytes of a resumable upload, across all requests that deliver them."""
         while upload.size < upload.total:
-            try:
-                async with asyncio.timeout(SUSPENDED_TIMEOUT_S):
-                    await upload.has_delivery.wait()
-            except TimeoutError:
+            if not await set_within(upload.has_delivery, SUSPENDED_TIMEOUT_S):
                 raise TooSlow(
                     f"the client did not reconnect within {SUSPENDED_TIMEOUT_S:.0f} seconds"
-                ) from None
+                )
             delivery = upload.delivery
             if delivery is None:
                 continue  # The request failed before this task woke up.
