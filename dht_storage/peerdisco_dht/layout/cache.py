@@ -200,7 +200,7 @@ class LayoutCache:
         wanted = [*self.layout.previous, self.layout.placement]
         for placement in wanted:
             # Inserting a known table again makes it the newest one.
-            self._tables[placement] = self._tables.pop(placement, None) or placement.blob_table()
+            self._tables[placement] = self._tables.pop(placement, ()) or placement.blob_table()
         self._current = self._tables[self.layout.placement]
         known = self._register_tables
         self._register_tables = {

@@ -41,7 +41,8 @@ def measure() -> float:
 def _seconds(world: World, cluster: Cluster, ready: ReadyNodes, sync_s: float) -> float:
     """Return the mean duration of a small job when each disk sync takes `sync_s`."""
 
-    def duration(operation: str, _size: int = 0) -> float:
+    def duration(operation: str, size: int = 0) -> float:
+        del size
         return sync_s if operation.startswith("sync") else 0.0
 
     for name in NODES:
