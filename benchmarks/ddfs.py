@@ -34,6 +34,7 @@ from typing import Any
 from common_parts.process_tree import tree_cpu_s
 from common_parts.reference import reference_s
 from common_parts.trial import usually
+from ddfs_parts import displaced
 from ddfs_parts.appends import measure_appends, measure_tags
 from ddfs_parts.common import Figures, connect, format_median, say, wait_until
 from ddfs_parts.endurance import run_endurance
@@ -48,7 +49,6 @@ from peerdisco.host.free_ports import free_ports
 from peerdisco.host.own_client import CLIENT_PATH
 from peerdisco_dht.layout.movement import shares_of
 from peerdisco_dht.layout.placement import Candidate, place
-from peerdisco_sim.measure import displaced
 
 PARTS = (
     "put", "get", "tls", "append", "tags", "placement", "lookup", "displaced",

@@ -166,15 +166,15 @@ backup runs scheduled_programs
 FUNCTION_LINES_MAX = 70
 
 STATEMENT_BUDGETS = {
-    "peerdisco/node": 27_800,
-    "peerdisco/dataset": 23_150,
-    "simulations": 15_050,
-    "peerdisco/client": 14_500,
-    "dht_storage": 9_600,
+    "peerdisco/node": 27_650,
+    "peerdisco/dataset": 23_050,
+    "simulations": 14_750,
+    "peerdisco/client": 14_450,
+    "dht_storage": 9_500,
     "peerdisco/worker": 8_800,
-    "peerdisco/dataflow": 7_300,
-    "peerdisco/host": 3_650,
-    "peerdisco/cli": 2_950,
+    "peerdisco/dataflow": 7_250,
+    "peerdisco/host": 3_600,
+    "peerdisco/cli": 2_900,
     "peerdisco/spec": 2_800,
     "peerdisco/program": 2_650,
     "election": 2_650,
@@ -187,11 +187,11 @@ STATEMENT_BUDGETS = {
     "peerdisco": 1_100,
     "peerdisco/functions": 800,
     "peerdisco/exporter": 550,
-    "peerdisco/stores": 500,
+    "peerdisco/stores": 450,
     "peerdisco/foreign": 400,
     "peerdisco/security": 300,
     "peerdisco/demo": 250,
-    "peerdisco/native": 150,
+    "peerdisco/native": 100,
 }
 """The most statements of each package, without imports and docstrings. Growth is a decision."""
 UNUSED_STATEMENTS_MAX = 200

@@ -158,7 +158,7 @@ class _Experiment:
         """Return True if a blob is on none of its assigned replicas, nor on the reading node."""
         nodes = (self._nodes[READER].identity.node_id, *self._find_replicas(data))
         stores = [
-            node.storage._blob_store
+            node.storage._blob_store  # noqa: SLF001
             for node in self._nodes.values()
             if node.identity.node_id in nodes
         ]
