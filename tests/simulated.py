@@ -19,7 +19,8 @@ def note_library_generators():
 
     Real nodes leave hundreds, and a world would save and restore each whenever it runs.
     """
-    _library_generators.extend(ref() for ref in ambient._scan().generators)
+    ambient.scan_modules()
+    _library_generators.extend(ref() for ref in ambient._Scan.generators)
 
 
 def bury():
