@@ -355,6 +355,30 @@ def test_arrow_parses_only_what_csv_reader_reads_alike(monkeypatch):
 
 
 @pytest.mark.ci
+def test_arrow_pads_short_rows_as_python_does(monkeypatch):
+    def parse(data, uses_arrow):
+        parser, names = opened_table(csv_texts.BlockParser, io.BytesIO(data), "t")
+        parser.pads_rows, parser.header_row = True, names
+        if not uses_arrow:
+            parser._parse_with_arrow = lambda *_: None
+        header = csv_texts.build_header(names)
+        blocks = list(parser.blocks(header, header.names))
+        rows = [zip(block.lines, block.texts.to_pylist(), strict=True) for block in blocks]
+        bad = [record.line for block in blocks for record in block.bad]
+        return [row for part in rows for row in part], bad
+
+    draws = random.Random(1)
+    fields = ["a", "b", "é", '"y"'] * 6 + ["", '""', " ", '"a,""b"', '"\nz"', 'a"', '"z', "\r"]
+    for _ in range(1000):
+        lines = (",".join(draws.choices(fields, k=draws.choice([1, 2, 3, 3, 4]))) for _ in range(3))
+        data = draws.choice(["\n", "\r\n"]).join([draws.choice(["a,b,c", "a,b,"]), *lines]).encode()
+        assert parse(data, uses_arrow=False) == parse(data, uses_arrow=True), data
+    monkeypatch.delattr(csv_texts.BlockParser, "_parse_with_python")
+    rows = [(2, {"a": "1", "b": "2", "c": "3"}), (3, {"a": "4", "b": None, "c": None})]
+    assert (rows, []) == parse(b"a,b,c\n1,2,3\n4\n", uses_arrow=True)
+
+
+@pytest.mark.ci
 def test_an_odd_row_sends_only_its_own_block_through_python(monkeypatch):
     monkeypatch.setattr(csv_texts, "BLOCK_BYTES", 100)
     data = b'a,b\n,\n5" nail,x\n' + b'1,"two\nlines"\n3,4\n' * 500

@@ -226,6 +226,8 @@ class BlockParser(TableParser):
         if len(starts) < line_count and self._quoting is None and self.delimiter == "\t":
             return None  # The Python parser checks whether these lines are one row.
         texts = self._read_arrow_table(data[:size], header, wanted)
+        if texts is None and self.pads_rows and len(starts) == line_count and not self.is_output:
+            texts = self._read_arrow_table(self._pad(data[:size], header), header, wanted)
         if texts is None or len(texts) != len(starts):
             return None
         self._lines.put_back(data[size:])
@@ -235,6 +237,16 @@ class BlockParser(TableParser):
         if len(starts) == line_count:
             return Block(texts, range(first, first + line_count))
         return Block(texts, [first + start for start in starts])
+
+    def _pad(self, data: bytes, header: Header) -> bytes:
+        """Add empty fields to the short rows of a block in which each line is one row.
+
+        A row with a delimiter in quotes stays too short, so Arrow still refuses its block.
+        """
+        delimiter = self.delimiter.encode()
+        needed = len(header.names) - 1
+        rows = [line + delimiter * (needed - line.count(delimiter)) for line in data.splitlines()]
+        return b"\n".join(rows) + b"\n"
 
     def _read_arrow_table(
         self, data: bytes, header: Header, wanted: Sequence[str]
