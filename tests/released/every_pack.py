@@ -93,6 +93,8 @@ def submit_datasets():
     orders.map(dict).flat_map(lambda row: [row]).map_batches(lambda batch: batch).count()
     read("orders.csv", "files", decompress=False).map(dict, parallel=True).count()
     orders.group_by("id").map_groups(lambda rows: rows).group_by().agg(total="sum(id)").take(1)
+    orders.repartition(2).sort("id").write("tag://sorted", single_task=False, partitions=2)
+    orders.group_by("id").map_groups(lambda rows: rows).sample(0.9, seed=1).take(1)
     orders.group_by().agg(spread="stddev(id)").take(1)
     orders.select(total="sum(id) over ()").group_by().agg(n="count(distinct total)").take(1)
     ranks = (
