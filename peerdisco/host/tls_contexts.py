@@ -3,6 +3,7 @@
 This is separate from `tls.py`, whose imports would slow down the start of a mover process.
 """
 
+import os
 import ssl
 import tempfile
 from pathlib import Path
@@ -23,9 +24,12 @@ def create_context(
     """Return a TLS 1.3 context that presents `chain`, a private key and its certificate as PEM."""
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    # The ssl module loads keys only from files. Other users cannot read a temporary file.
-    with tempfile.NamedTemporaryFile(prefix="peerdisco-", dir=directory) as file:
-        file.write(chain)
-        file.flush()
-        context.load_cert_chain(file.name)
+    # The ssl module loads keys only from files. `mkstemp` creates a file that others cannot read.
+    descriptor, name = tempfile.mkstemp(prefix="peerdisco-", dir=directory)
+    try:
+        with os.fdopen(descriptor, "wb") as file:
+            file.write(chain)
+        context.load_cert_chain(name)
+    finally:
+        Path(name).unlink()
     return context
