@@ -8,6 +8,8 @@ import aiohttp
 import pytest
 from aiohttp import web
 
+from peerdisco.host.tls import MutualTls
+from peerdisco.security.names import ANY_NODE
 from peerdisco_webui.http import listener
 from peerdisco_webui.http.listener import UNAUTHENTICATED_MAX
 from peerdisco_webui.http.security import Access, by_token
@@ -80,13 +82,30 @@ async def test_one_address_cannot_use_up_all_connections(address, monkeypatch):
 @pytest.mark.parametrize("turns", range(4))
 async def test_a_connection_that_comes_as_the_port_closes_is_closed(turns):
     runner = web.AppRunner(web.Application(), shutdown_timeout=0.05)
-    await runner.setup()
     waiting = listener.UnauthenticatedConnections()
     async with listener.listening(runner, waiting, "127.0.0.1", 0, None) as address:
         client = socket.create_connection(address)
         for _ in range(turns):
             await asyncio.sleep(0)
-    await runner.cleanup()
     reader, writer = await asyncio.open_connection(sock=client)
     await until_closed(reader)
     writer.close()
+
+
+async def test_a_silent_tls_client_keeps_no_connection_open_after_the_stop():
+    """A graceful close waits for the client's answer, which would outlast the event loop."""
+    security = MutualTls(b"s" * 32, b"k" * 32)
+    app = web.Application()
+    unauthenticated = listener.UnauthenticatedConnections()
+    app.cleanup_ctx.append(unauthenticated.serve)
+    runner = web.AppRunner(app)
+    context = security.server_context()
+    with security.client_context().wrap_socket(socket.socket(), server_hostname=ANY_NODE) as client:
+        async with listener.listening(runner, unauthenticated, "127.0.0.1", 0, context) as bound:
+            await asyncio.to_thread(client.connect, bound)
+            while not runner.server.connections:  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+            unauthenticated._waiting.clear()  # as after an authorized request
+            served = runner.server.connections[0].transport.get_extra_info("socket")
+        await asyncio.sleep(0)
+        assert served.fileno() == -1

@@ -163,13 +163,9 @@ async def serving(
         keepalive_timeout=IDLE_S,
         auto_decompress=False,  # aiohttp would decompress before authorization
     )
-    await runner.setup()
     app[RELAYED].runner = runner
-    try:
-        async with listening(runner, app[UNAUTHENTICATED], host, port, context) as bound:
-            yield bound
-    finally:
-        await runner.cleanup()
+    async with listening(runner, app[UNAUTHENTICATED], host, port, context) as bound:
+        yield bound
 
 
 async def _add_isolating_headers(_: web.Request, response: web.StreamResponse) -> None:

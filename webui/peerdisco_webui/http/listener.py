@@ -140,21 +140,32 @@ async def listening(
     port: int,
     context: ssl.SSLContext | None,
 ) -> AsyncIterator[tuple[str, int]]:
-    """Accept connections on a port for an initialized runner, and yield the bound host and port."""
+    """Accept connections on a port for a runner, and yield the bound host and port.
+
+    The runner is set up first. At the end, it is cleaned up, and open connections are aborted.
+    """
 
     def acceptor() -> _Acceptor:
         return _Acceptor(runner, unauthenticated, context)
 
     # asyncio binds "::" to IPv6 only, but None to both IPv4 and IPv6.
     bind_host = None if host == "::" else host
-    server = await asyncio.get_running_loop().create_server(
-        acceptor, bind_host, port, backlog=BACKLOG
-    )
+    await runner.setup()
+    server = None
     try:
-        bound = server.sockets[0].getsockname()
-        yield bound[0], bound[1]
+        server = await asyncio.get_running_loop().create_server(
+            acceptor, bind_host, port, backlog=BACKLOG
+        )
+        try:
+            bound = server.sockets[0].getsockname()
+            yield bound[0], bound[1]
+        finally:
+            await _close(server)
     finally:
-        await _close(server)
+        await runner.cleanup()
+        # A TLS connection waits for its client to confirm the close, which a silent one never does.
+        if server is not None:
+            server.abort_clients()
 
 
 async def _close(server: asyncio.Server) -> None:
