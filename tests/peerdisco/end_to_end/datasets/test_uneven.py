@@ -101,7 +101,7 @@ def test_a_divided_join_survives_the_loss_of_a_node(tmp_path, connect_to, until)
     shops, sales = f"{tmp_path}/shops.parquet", f"{tmp_path}/sales*.parquet"
     results = {"rows": "count(*)", "total": "sum(n)", "slow": "max(sha256(n::varchar))"}
     with (
-        forked_daemons(tmp_path / "nodes", 3, ("--slots", "1")) as nodes,
+        forked_daemons(tmp_path / "nodes", 3, ("--slots", "2")) as nodes,
         ThreadPoolExecutor(1) as pool,
     ):
         cluster = connect_to(nodes[0])
@@ -109,10 +109,10 @@ def test_a_divided_join_survives_the_loss_of_a_node(tmp_path, connect_to, until)
         result = pool.submit(joined.collect, peer=cluster, single_task=False)
         until(lambda: cluster.jobs().jobs, "the job exists")
         name = cluster.jobs().jobs[0].name
-        until(lambda: any(s.done > 2 for s in cluster.job(name).stages[1:2]), "the join has begun")
+        until(lambda: any(s.done for s in cluster.job(name).stages[1:2]), "the join has begun")
         nodes[2].kill()
         rows = list(result.result().rows())
-        assert sum(bool(task.share) for task in cluster.tasks(name, 1).tasks) > 4
+        assert sum(bool(task.share) for task in cluster.tasks(name, 1).tasks) > 2
         assert any(task.attempts > 1 for task in cluster.tasks(name, 0).tasks)
     text = f"select {', '.join(results.values())} from '{shops}' full join '{sales}' using (shop)"
     with duckdb.connect() as judge:

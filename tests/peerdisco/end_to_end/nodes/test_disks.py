@@ -80,7 +80,8 @@ def test_decoded_rows_may_need_ten_times_the_disk(small_disk, nodes, tmp_path):
     numbers = read(tmp_path / "in", peer=nodes("small", "--slots", "3").http)
     rows = numbers.map_batches(decode, **how).map_batches(infer, **how).collect()
     assert list(rows) == [{"n": n, "size": row_bytes} for n in range(files * rows_per_file)]
-    assert not any(stage.failed for stage in rows.jobs[0].status().stages)
+    job = rows.jobs[0]
+    assert not any(stage.failed for stage in job.status().stages), "\n".join(map(str, job.events()))
 
 
 @pytest.mark.slow
