@@ -189,6 +189,17 @@ def preloaded(folder, **functions):
     return libraries_of(folder / "pack")
 
 
+@pytest.mark.ci
+def test_scikit_learn_is_preloaded_for_its_objects_but_not_for_its_name(tmp_path):
+    model = pytest.importorskip("sklearn.linear_model").Ridge()
+    assert "sklearn.model_selection" in preloaded(tmp_path, params=model).modules
+    assert not preloaded(tmp_path, map=lambda line, params: line == "sklearn").modules
+    for item in model, (model, bytes(1 << 22)):
+        maker = BlockMaker(lambda _: "blob:b3-" + "0" * 64, {})
+        (tmp_path / "pack").write_bytes(maker.pack("a", maker.of_items(id, [(item,)])))
+        assert "sklearn.model_selection" in libraries_of(tmp_path / "pack").modules
+
+
 @pytest.mark.quick("1")
 @pytest.mark.parametrize("rows", [1, 400_000])
 def test_column_names_of_a_table_do_not_prevent_sharing_preloaded_libraries(site, rows):
