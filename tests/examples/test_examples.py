@@ -118,7 +118,7 @@ def test_log_analytics_does_not_count_a_virtual_host_as_a_client(run, tmp_path):
 
 
 @pytest.mark.skipif(NGINX is None, reason="needs nginx")
-def test_log_analytics_reads_a_damaged_log_of_nginx(run, tmp_path):
+def test_log_analytics_reads_a_damaged_log_of_nginx(run, tmp_path, until):
     pytest.importorskip("duckdb")
     (port,) = free_ports("127.0.0.1", 1)
     folders = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
@@ -141,6 +141,8 @@ def test_log_analytics_reads_a_damaged_log_of_nginx(run, tmp_path):
                     connection.sendall(request)
                     while connection.recv(4096):
                         pass
+            # nginx logs a malformed request only after the client has closed the connection.
+            until(lambda: (tmp_path / "access.log").read_bytes().count(b"\n") == 6, "all is logged")
         finally:
             server.terminate()
     log = (tmp_path / "access.log").read_bytes()
