@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from peerdisco.host.free_ports import free_ports
+from tests.peerdisco.end_to_end.conftest import wait_until
 from tests.provider import NGINX, provider
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
@@ -118,7 +119,7 @@ def test_log_analytics_does_not_count_a_virtual_host_as_a_client(run, tmp_path):
 
 
 @pytest.mark.skipif(NGINX is None, reason="needs nginx")
-def test_log_analytics_reads_a_damaged_log_of_nginx(run, tmp_path, until):
+def test_log_analytics_reads_a_damaged_log_of_nginx(run, tmp_path):
     pytest.importorskip("duckdb")
     (port,) = free_ports("127.0.0.1", 1)
     folders = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
@@ -131,6 +132,7 @@ def test_log_analytics_reads_a_damaged_log_of_nginx(run, tmp_path, until):
     odd = b'User-Agent: "a" \\ \xff\r\nAuthorization: Basic %b\r\n' % b64encode(b"a user:")
     paths = (b"/?q=1", b"/", b"/", b"/pay", b"/pay")
     requests = [b"GET %b HTTP/1.0\r\n%b\r\n" % (path, odd) for path in paths]
+    access_log = tmp_path / "access.log"
     with subprocess.Popen([NGINX, "-p", tmp_path, "-c", "conf", "-e", "errors"]) as server:
         try:
             while not (tmp_path / "pid").exists():
@@ -142,10 +144,10 @@ def test_log_analytics_reads_a_damaged_log_of_nginx(run, tmp_path, until):
                     while connection.recv(4096):
                         pass
             # nginx logs a malformed request only after the client has closed the connection.
-            until(lambda: (tmp_path / "access.log").read_bytes().count(b"\n") == 6, "all is logged")
+            wait_until(lambda: access_log.read_bytes().count(b"\n") == 6, "all is logged")
         finally:
             server.terminate()
-    log = (tmp_path / "access.log").read_bytes()
+    log = access_log.read_bytes()
     line = log.splitlines()[0]
     damaged = [line[:size] + rest for size in (30, 60, len(line) - 3) for rest in (b"", line)]
     damaged += [bytes(9) + b"\xff", re.sub(rb"\[\d\d", b"[32", line)]
