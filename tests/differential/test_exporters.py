@@ -1,7 +1,6 @@
 """A table in the spelling of a real exporter comes back right, or a message names the column."""
 
 import re
-import warnings
 from random import Random
 
 import pytest
@@ -20,33 +19,26 @@ SAMPLE_ROWS = 8
 
 
 @differential(30, name=st.sampled_from(list(EXPORTERS)), draws=st.randoms(use_true_random=True))
-@example(name="spreadsheet online, Dutch", draws=Random(3474754080))  # "42,75" stays text
+@example(name="spreadsheet online, Dutch", draws=Random(3474754080))  # "21,375" may be a list
 def test_each_value_arrives_as_it_was_written(tmp_path, monkeypatch, name, draws):
     monkeypatch.setattr(csv_source, "SAMPLE_ROWS", SAMPLE_ROWS)
     exporter, count = EXPORTERS[name], draws.choice([3, SAMPLE_ROWS, 40])
     columns = {kind: column_of(draws, exporter, kind, count) for kind in draws.sample([*KINDS], 3)}
     (path := tmp_path / "t.csv").write_bytes(exporter.file({"id": range(count), **columns}))
-    with warnings.catch_warnings(record=True) as warned:
-        warnings.simplefilter("always")
-        try:
-            found = read(path, quoting=True).collect(runner="inline").to_arrow().to_pydict()
-        except (BadQuery, BadRow) as error:
-            (kind,) = re.findall(r"the column '(\w+)'", str(error))[:1]
-            is_ambiguous = "two ways" in str(error) and kind not in ("word", "flag")
-            is_ambiguous |= "may be lists" in str(error) and may_be_lists(exporter, columns[kind])
+    try:
+        found = read(path, quoting=True).collect(runner="inline").to_arrow().to_pydict()
+    except (BadQuery, BadRow) as error:
+        doubts = re.findall(r"(?:the column|^-) '(\w+)'(.*)", str(error), re.MULTILINE)
+        assert doubts, error
+        for kind, reason in doubts:
+            is_ambiguous = "two ways" in reason and kind not in ("word", "flag")
+            is_ambiguous |= "may be lists" in reason and may_be_lists(exporter, columns[kind])
             assert is_ambiguous or has_odd_text(kind, columns[kind]), path.read_bytes()
-            return
+        return
     assert list(range(count)) == found["id"]
     for kind, values in columns.items():
-        if may_be_lists(exporter, values) and str in map(type, found[kind]):
-            assert found[kind] == [exporter.spelled(one) or None for one in values]
-            with pytest.raises(BadQuery, match=f"{kind}.*(lists|read as text)"):
-                read(path, quoting=True).sort(kind).collect(runner="inline")
-        elif not any(f"the column {kind!r}" in str(one.message) for one in warned):
-            assert found[kind] == expected_values(exporter, values), path.read_bytes()
-            if is_mostly_typed(values):  # The order of its text would be wrong.
-                with pytest.raises((BadQuery, BadRow), match=kind):
-                    read(path, quoting=True).sort(kind).collect(runner="inline")
+        assert found[kind] == expected_values(exporter, values), path.read_bytes()
+        assert not is_mostly_typed(values), path.read_bytes()
 
 
 def may_be_lists(exporter, values):
@@ -70,9 +62,10 @@ def expected_values(exporter, values):
 
 
 def is_mostly_typed(values):
-    """Return True for a column that must be text, although most of its values are not."""
+    """Return True for a column that must be text, although most of its distinct values are not."""
     # Beyond a sample that has text, tasks need more values than these tiny ones get.
     has_early_text = str in map(type, values[:SAMPLE_ROWS])
-    judged = [one for one in values[: SAMPLE_ROWS if has_early_text else None] if one is not None]
+    judged = set(values[: SAMPLE_ROWS if has_early_text else None]) - {None}
     typed = sum(not isinstance(one, str) for one in judged)
-    return str in map(type, values) and 2 * typed > len(judged)
+    has_codes = "007" in values
+    return str in map(type, values) and not has_codes and 2 * typed > len(judged)

@@ -9,6 +9,7 @@ from fractions import Fraction
 from hypothesis import example
 from hypothesis import strategies as st
 
+from peerdisco.dataflow.sums import BOOL_WARNING
 from peerdisco.functions import sum_combiner, sum_reduce
 from tests.differential.entrances import entrances, partition_counts, split_sizes
 from tests.differential.examples import differential
@@ -51,7 +52,10 @@ def shuffle(site, some, entrance, size, **arguments):
     text = "".join(pickle.dumps(run).hex() + "\n" for run in some)
     files = [("runs", text.encode())]
     outcome = site.run(entrance, files, split_bytes=size, map=unpickled, **arguments)
-    assert ("", []) == (outcome.refusal, outcome.warnings)
+    has_bool_sum = arguments.get("reduce") is sum_reduce and any(
+        type(total) is bool for _, total in outcome.records
+    )
+    assert ("", [BOOL_WARNING] * has_bool_sum) == (outcome.refusal, outcome.warnings)
     return outcome.records
 
 
@@ -107,6 +111,9 @@ SUMMANDS = [
     some=runs([*ORDERED, any_keys], SUMMANDS),
     combiner=st.sampled_from([sum_combiner, None]),
     **WAYS,
+)
+@example(
+    some=[("a", True, 1), ("b", 1, 1)], combiner=None, entrance="inline", size=20, partitions=3
 )
 def test_sums_are_those_of_a_loop(site, some, combiner, entrance, size, partitions):
     sums = {}
