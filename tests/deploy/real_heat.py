@@ -110,7 +110,7 @@ def test_an_update_adds_servers_and_leaves_the_others_alone(heat):
     assert "REFUSED" == heat.call("update", {}, TEMPLATE)["status"]  # without --existing
 
     changes = {"source": "git+https://git.example/peerdisco@" + "a" * 40, "libraries": "s3fs"}
-    changes["extras"] = "arrow"
+    changes |= {"extras": "arrow", "python": "3.15"}
     second = completed(heat.update(storage_nodes="4", workers="2", **changes))
     assert_kept(first, second)
     old, new = (settings_of(servers_by_name(second)[f"demo-storage-{n}"]) for n in (0, 3))

@@ -14,6 +14,8 @@ from peerdisco_dht.collection import tombstone_collector
 from peerdisco_dht.collection.tombstone_collector import FAILURES, TombstoneCollector
 from peerdisco_dht.layout.layout import Forgetting
 from peerdisco_dht.registers import proposer, router
+from peerdisco_dht.registers.acceptors import ACCEPT
+from peerdisco_dht.registers.messages import AcceptorRequests, Peek
 from peerdisco_dht.registers.rows import NAMES, ROWS, AcceptorRows
 from peerdisco_dht.tags.head import TagKind
 from peerdisco_sim.rules.lifetimes import Lifetimes
@@ -425,8 +427,8 @@ def erases_where_it_can(patch):
     async def erase(self, names, epoch):
         for node in self._context.members.alive():
             for name in names:
-                request = tombstone_collector.AcceptorRequests((tombstone_collector.Peek(name),))
-                [held] = (await self._call(node, tombstone_collector.ACCEPT, request, epoch)).items
+                request = AcceptorRequests((Peek(name),))
+                [held] = (await self._call(node, ACCEPT, request, epoch)).items
                 request = tombstone_collector.Erase({name: held.accepted}, removes=True)
                 await self._call(node, tombstone_collector.ERASE, request, epoch)
         return len(names)

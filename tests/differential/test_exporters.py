@@ -29,7 +29,8 @@ def test_each_value_arrives_as_it_was_written(tmp_path, monkeypatch, name, draws
         found = read(path, quoting=True).collect(runner="inline").to_arrow().to_pydict()
     except (BadQuery, BadRow) as error:
         doubts = re.findall(r"(?:the column|^-) '(\w+)'(.*)", str(error), re.MULTILINE)
-        assert doubts, error
+        if not doubts:
+            raise
         for kind, reason in doubts:
             is_ambiguous = "two ways" in reason and kind not in ("word", "flag")
             is_ambiguous |= "may be lists" in reason and may_be_lists(exporter, columns[kind])

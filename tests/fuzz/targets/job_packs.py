@@ -3,6 +3,7 @@
 An accepted spec is written to the job's log, from which every voter must read the same.
 """
 
+import asyncio
 import json
 import struct
 from contextlib import suppress
@@ -132,11 +133,7 @@ def check_discos(data):
 
 
 def read_spec(data):
-    """Without an event loop, which only a large pack needs."""
-    try:
-        jobpack.read_spec(data).send(None)
-    except StopIteration as done:
-        return done.value
+    return asyncio.run(jobpack.read_spec(data))
 
 
 def header_of(pack):
