@@ -384,6 +384,7 @@ def offline_inline():
     yield list(peerdisco.from_items([{"k": 1}]).map(locate).collect(runner="inline"))
     write_table()
     yield list(read("table").group_by("day").agg(n="sum(n)").sort("day").collect(runner="inline"))
+    yield peerdisco.from_items({"k": [2, 1]}).sort("k").to_arrow().to_pylist()
 
 
 def offline_advice():
