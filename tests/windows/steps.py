@@ -374,6 +374,13 @@ def windows_interrupts():
     yield from ()
 
 
+WITHOUT_CLUSTER = """
+import os, peerdisco
+os.environ.pop("PEERDISCO", None)
+print(peerdisco.from_items({"k": [2, 1]}).sort("k").to_arrow().to_pylist(), end="")
+"""
+
+
 def offline_inline():
     job = Job().run(input=[write("a.txt", TEXT)], map=lambda line, _: [(line, 1)], runner="inline")
     assert 3 == len(list(job.result()))
@@ -384,7 +391,8 @@ def offline_inline():
     yield list(peerdisco.from_items([{"k": 1}]).map(locate).collect(runner="inline"))
     write_table()
     yield list(read("table").group_by("day").agg(n="sum(n)").sort("day").collect(runner="inline"))
-    yield peerdisco.from_items({"k": [2, 1]}).sort("k").to_arrow().to_pylist()
+    # This program has no cluster, and Windows has no embedded node, so the query runs in place.
+    yield python("-c", WITHOUT_CLUSTER)
 
 
 def offline_advice():
