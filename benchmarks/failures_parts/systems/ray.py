@@ -3,6 +3,7 @@
 KubeRay does the same.
 """
 
+import secrets
 import shutil
 from collections.abc import Sequence
 
@@ -30,6 +31,8 @@ SETTINGS = {
     "RAY_gcs_rpc_server_reconnect_timeout_s": "600",
     "RAY_gcs_grpc_max_reconnect_backoff_ms": "1000",
     "RAY_external_storage_namespace": "bench",
+    # Ray refuses to start unless all nodes and the program share a token.
+    "RAY_AUTH_TOKEN": secrets.token_hex(32),
 }
 
 
