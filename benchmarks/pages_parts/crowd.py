@@ -162,6 +162,7 @@ class Crowd:
         _override(node.runner._pool, supervise=_do_nothing)
         _override(node.storage, kademlia=None)
         _override(node.storage._repair, _scan=scan_nothing)
+        _override(node.storage.catch_up, run=_do_nothing)
         _override(node.storage.health._scrub, run=_do_nothing)
         _override(node.storage.tag_settings, load=_do_nothing)
 
