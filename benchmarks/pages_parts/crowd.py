@@ -3,8 +3,9 @@
     python -m pages_parts.crowd FOLDER SEED_PORT TASKS RESULT_URL
 
 They are real `Node` objects, each with its own ports, TLS and stores. However, they start no
-workers, and do not check each other's replicas, which would connect every node to every other. Each
-counts its own blobs only once, at startup, since on separate machines they would count in parallel.
+workers, and do not check each other's replicas, which would connect every node to every other. They
+do not watch their disks or memory either. Each counts its own blobs only once, at startup, since on
+separate machines they would count in parallel.
 
 Once the nodes are ready, the process prints the paths of all pages. A line on standard input ends
 the waiting tasks, and the end of the input ends the process.
@@ -157,11 +158,14 @@ class Crowd:
         _override(node.clock, run=_do_nothing)
         _override(node.membership, run=gossip_later)
         _override(node.layout_group, _lead=_do_nothing)
+        _override(node.probes, run=_do_nothing)
+        _override(node.runner.memory, run=_do_nothing)
         _override(node.runner, _attempt=self._tasks.attempt)
         _override(node.runner.files, discard=lambda _: None)
         _override(node.runner._pool, supervise=_do_nothing)
         _override(node.storage, kademlia=None)
         _override(node.storage._repair, _scan=scan_nothing)
+        _override(node.storage._repair._files, run=_do_nothing, is_done=True)
         _override(node.storage.catch_up, run=_do_nothing)
         _override(node.storage.health._scrub, run=_do_nothing)
         _override(node.storage.tag_settings, load=_do_nothing)
