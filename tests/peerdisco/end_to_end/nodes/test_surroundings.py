@@ -119,8 +119,9 @@ def test_commands_and_programs_work_with_closed_streams(three, tmp_path):
         assert bool(done.stdout) is (" >&-" not in f" {closed}"), words
 
 
-def test_a_closed_input_is_not_an_empty_one(three):
-    for words in (["ddfs", "push", "surroundings:none", "-"], ["--join", "-"]):
+def test_a_closed_input_is_not_an_empty_one(three, tmp_path):
+    join = ["--data", str(tmp_path / "node"), "--join", "-"]
+    for words in (["ddfs", "push", "surroundings:none", "-"], join):
         done = by_shell("{} <&-", ["-m", "peerdisco", *words], PEERDISCO=three[0].http)
         assert done.returncode
         assert b"standard input is closed" in done.stderr
